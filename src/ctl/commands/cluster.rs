@@ -7,10 +7,10 @@
 use std::fs;
 use std::path::PathBuf;
 
-use super::snapshot::{RestoreProgress, bump, failed, path_of};
+use super::snapshot::{RestoreProgress, bump, failed, log_summary, path_of};
 use crate::flags::{Flag, Kind, flag};
-use crate::offline::restore::{StoreHashes, sums};
-use crate::offline::{self, Event, Request};
+use crate::offline::restore::{StoreHashes, summarized, sums};
+use crate::offline::{Event, Request};
 use crate::{Context, Failure, code, emit};
 
 pub static RESTORE_FLAGS: &[Flag] = &[
@@ -47,7 +47,7 @@ pub fn restore(context: &mut Context) -> Result<(), Failure> {
     let bump_revision = bump(flags)?;
     let mut made = Made::default();
     let mut first: Option<(String, StoreHashes)> = None;
-    let count = members.len();
+    let (count, mut summary) = (members.len(), None);
     for (at, (name, urls)) in (1..).zip(members) {
         let request = Request {
             snapshot: path_of(path),
@@ -62,13 +62,13 @@ pub fn restore(context: &mut Context) -> Result<(), Failure> {
             bump_revision,
         };
         let (mut rows, mut progress) = (0, RestoreProgress::default());
-        let restored = offline::restore(&request, &mut |event| {
+        let restored = summarized(&request, &mut |event| {
             if let Event::Loaded { rows: loaded, .. } = event {
                 rows = loaded;
             }
             progress.report(&request, event);
         });
-        restored.map_err(|error| failed(format!("member {name}: {error}")))?;
+        summary = Some(restored.map_err(|error| failed(format!("member {name}: {error}")))?);
         made.dirs.push(request.data_dir.clone());
         let sums = sums(&request.data_dir).map_err(|error| failed(format!("member {name}: {error}")))?;
         if let Some((other, _)) = first.as_ref().filter(|(_, others)| *others != sums) {
@@ -86,6 +86,7 @@ pub fn restore(context: &mut Context) -> Result<(), Failure> {
         format!("{count} members restored, all with the same data\n")
     };
     emit(text.as_bytes());
+    summary.iter().for_each(log_summary);
     Ok(())
 }
 

@@ -3,12 +3,14 @@
 //! A saved file gets its name only when it is complete, durable and verified (`ctl/output.rs`). The lines on
 //! standard error have the format of etcdctl's log lines.
 
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use lockstep_core::interop::etcd::REVISIONS;
 use lockstep_core::interop::sha256::Sha256;
 use lockstep_core::interop::snapshot::{self, DIGEST_BYTES, Sum};
+use lockstep_core::member::summary::Summary;
 use lockstep_host::golang::{format_duration, human_bytes, log_string, now_iso8601};
 use lockstep_proto::etcdserverpb::SnapshotResponse;
 use tokio::time::timeout_at;
@@ -20,7 +22,8 @@ use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::file::Snapshot;
 use crate::offline::inspect::is_store;
 use crate::offline::maintain::status_of_file;
-use crate::offline::{self, Event, Request};
+use crate::offline::restore::summarized;
+use crate::offline::{Event, Request};
 use crate::output::Output;
 use crate::progress::Flow;
 use crate::{Context, Failure, code, missing, say_error};
@@ -150,7 +153,23 @@ pub fn restore(context: &mut Context) -> Result<(), Failure> {
     let request = request(flags, path)?;
     wait_for(flags, &request.snapshot)?;
     let mut progress = RestoreProgress::default();
-    offline::restore(&request, &mut |event| progress.report(&request, event)).map_err(failed)
+    let summary = summarized(&request, &mut |event| progress.report(&request, event)).map_err(failed)?;
+    log_summary(&summary);
+    Ok(())
+}
+
+/// Ends each command that makes a new cluster. Scripts read the standard output of these, and etcdutl's is empty.
+pub(super) fn show_summary(summary: &Summary) {
+    say_error(&summary.to_string());
+}
+
+/// Like [`show_summary`], after log lines. A program that reads those expects JSON.
+pub(super) fn log_summary(summary: &Summary) {
+    if std::io::stderr().is_terminal() {
+        return show_summary(summary);
+    }
+    let text = log_string(summary.to_string().replace('\n', " ").as_bytes());
+    log("commands/snapshot.rs", "made a new cluster", &format!(r#","summary":{text}"#));
 }
 
 fn request(flags: &Flags, path: &[u8]) -> Result<Request, Failure> {

@@ -5,6 +5,7 @@
 //! backups.rs     lists and verifies the scheduled backups in a folder
 //! restore.rs     creates a data directory from a snapshot
 //! salvage/       creates a data directory from a damaged one
+//! ending.rs      what these ways to a new cluster share
 //! alarms.rs      names or removes the alarms of a restored store
 //! export.rs      creates an etcd's data directory from that of a stopped member
 //! migrate.rs     copies the keys of the v2 API to the v3 API
@@ -22,6 +23,7 @@
 mod alarms;
 pub(crate) mod archive;
 pub mod backups;
+mod ending;
 pub mod export;
 pub mod inspect;
 pub(crate) mod interrupt;

@@ -18,19 +18,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 
-use lockstep_core::interop::restore::NewCluster;
 use lockstep_core::interop::snapshot;
 use lockstep_core::interop::store::{self, Everything};
 use lockstep_core::member::boot;
 use lockstep_core::member::membership::Member;
+use lockstep_core::member::summary::Summary;
 use lockstep_core::mvcc::{self, Store};
 use lockstep_core::ports::disk::Disk;
 use lockstep_core::wal;
-use lockstep_host::net::initial_cluster::bootstrap_of;
-use lockstep_proto::raftpb::{Entry, HardState};
+use lockstep_proto::raftpb::Entry;
 
 use super::alarms::Noting;
 use super::directory::{self, MEMBER, STORE, Unfinished, real_disk};
+use super::ending::Ending;
 use super::etcd_dir::{self, EtcdDir};
 use super::file::{self, Snapshot, Watched, reason};
 use super::inspect::{self, Looked, is_store, open_file, open_member};
@@ -102,7 +102,7 @@ pub enum Error {
     Snapshot(#[from] file::Error),
     #[error(transparent)]
     Etcd(#[from] etcd_dir::Error),
-    #[error(transparent)]
+    #[error("{}", .0.advised())]
     Look(#[from] inspect::Error),
     #[error(transparent)]
     Store(#[from] store::Error),
@@ -159,43 +159,32 @@ impl Source {
 
 /// Restores a snapshot into a new data directory. If this fails, everything that was created is removed.
 pub fn restore(request: &Request, say: &mut dyn FnMut(Event<'_>)) -> Result<(), Error> {
+    summarized(request, say).map(drop)
+}
+
+/// Like [`restore`], and describes the new cluster.
+pub(crate) fn summarized(request: &Request, say: &mut dyn FnMut(Event<'_>)) -> Result<Summary, Error> {
     let (data_dir, wal_dir) = (&*request.data_dir, request.wal_dir.as_deref());
-    let bootstrap = bootstrap_of(
-        &request.name,
-        &request.initial_advertise_peer_urls,
-        &request.initial_cluster,
-        &request.initial_cluster_token,
-    )
-    .map_err(Error::Refused)?;
+    let ending = Ending::of(request, "").map_err(Error::Refused)?;
     Unfinished::check(data_dir, wal_dir)?;
     say(Event::Started);
     let source = Source::open(request, say)?;
-    let initial_members: Vec<Member> = bootstrap
-        .members
-        .iter()
-        .map(|m| Member { id: m.id, name: m.name.clone(), peer_urls: m.peer_urls.clone(), ..Member::default() })
-        .collect();
-    let metadata = wal::Metadata { member_id: bootstrap.local_id, cluster_id: bootstrap.cluster_id };
     let unfinished = Unfinished::begin(data_dir, wal_dir)?;
-    build(&unfinished, request, source, metadata, &initial_members, say)?;
+    let summary = build(&unfinished, request, source, &ending, say)?;
     unfinished.finish()?;
     say(Event::Finished);
-    Ok(())
+    Ok(summary)
 }
 
 fn build(
     unfinished: &Unfinished<'_>,
     request: &Request,
     source: Source,
-    metadata: wal::Metadata,
-    initial_members: &[Member],
+    ending: &Ending,
     say: &mut dyn FnMut(Event<'_>),
-) -> Result<(), Error> {
-    let start = boot::restored_at(initial_members.len());
-    let members = initial_members.iter().map(|member| (member.id, member.to_json().into())).collect();
-    let mut keep = Noting::new(NewCluster::new(request.bump_revision, (start.index, start.term), members));
-    let state = HardState { term: Some(start.term), vote: Some(0), commit: None };
-    let make_log = || -> Result<(), Error> { Ok(unfinished.log_behind(start, metadata, state)?.sync()?) };
+) -> Result<Summary, Error> {
+    let mut keep = Noting::new(ending.keep(request.bump_revision));
+    let make_log = || ending.write_log(unfinished).map_err(Error::from);
     let disk = unfinished.disk()?;
     let loaded = match source {
         Source::Snapshot(snapshot) => load(&snapshot, request.skip_hash_check, &disk, &mut keep, make_log, say)?,
@@ -227,10 +216,11 @@ fn build(
         say(Event::Bumped { from: latest, by: request.bump_revision });
     }
     say(Event::Loaded { rows: loaded.rows, revision });
-    for member in initial_members {
-        say(Event::Added { cluster_id: metadata.cluster_id, member });
+    let summary = ending.summary(latest, revision);
+    for member in &ending.members {
+        say(Event::Added { cluster_id: summary.cluster_id, member });
     }
-    Ok(())
+    Ok(summary)
 }
 
 /// Copies the old store to the new one, and removes it.

@@ -698,12 +698,15 @@ impl Drop for Machines {
 }
 
 /// Whether a line belongs to the log of a client, of etcdutl or of cfssl. cfssl's warning about certificates without
-/// hosts has several lines.
+/// hosts has several lines. The summary of a new cluster counts, too, as the pages leave it out.
 fn is_log(line: &str) -> bool {
     const WARNING: [&str; 3] = ["websites. For more information", "of Publicly-Trusted", "specifically, section"];
     line.starts_with("{\"level\":")
         || ["\tinfo\t", " [INFO] ", " [WARNING] "].iter().any(|level| line.contains(level))
-        || WARNING.iter().any(|start| line.starts_with(start))
+        || WARNING
+            .iter()
+            .chain(&["New cluster: ", "New revision: ", "Old members: "])
+            .any(|start| line.starts_with(start))
 }
 
 /// Whether each line of the output matches one line of the page, in any order. A line `…` allows further lines.

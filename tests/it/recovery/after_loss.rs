@@ -8,6 +8,7 @@ use std::process::Command;
 
 use lockstep::proto::etcdserverpb::*;
 
+use super::recover::{answering, waiting_page};
 use crate::util::cluster::{Cluster, Kind, Member, STEADY};
 use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
@@ -141,7 +142,7 @@ fn a_removed_member_names_the_way_to_its_data() {
     member.spawn();
     assert_eq!(member.wait_end().code(), Some(1));
     let log = member.log();
-    assert!(log.contains("`lockstepctl snapshot restore DIR") && !log.contains("must be removed"), "{log}");
+    assert!(log.contains("`lockstepctl doctor --data-dir") && !log.contains("must be removed"), "{log}");
     member.args_mut().pop();
     fs::rename(&member.data_dir, &kept).expect("it is there");
     restore(&kept, member);
@@ -178,4 +179,19 @@ fn a_restore_if_needed_leaves_a_member_and_a_running_cluster_alone() {
     assert!(restore("m0.etcd").ends_with("has a member.\n"));
     assert!(restore("new").starts_with("Restored revision 2"));
     assert!(restore("new").ends_with("has a member.\n"));
+
+    // A repair has put the files aside, and has left a note.
+    let [aside, note] = ["damaged/member/snap/db", "member/peers.json"].map(|it| cluster.dir().join("left").join(it));
+    for file in [&aside, &note] {
+        fs::create_dir_all(file.parent().expect("a folder")).and_then(|()| fs::write(file, "{}")).expect("a file");
+    }
+    let beside = |kind: &str, url: &str| {
+        let line = format!("archive restore --if-needed --wait 0s {url} --data-dir left");
+        answering(&cluster.members[0].client_url(), &waiting_page(kind, 0), || ctl.run(&line))
+    };
+    assert!(beside("log", &url).stdout.starts_with("Nothing to restore: a member of a cluster answers at"));
+    assert!(beside("empty", &format!("{url}-none")).code == Some(1) && note.exists());
+    let said = beside("empty", &url).stderr;
+    assert!(said.contains("left/damaged is kept") && said.contains("New cluster: ID"), "{said}");
+    assert!(aside.exists() && !note.exists() && restore("left").ends_with("has a member.\n"));
 }

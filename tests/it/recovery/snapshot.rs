@@ -143,7 +143,7 @@ pub fn restore(cluster: &Cluster, file: &Path) {
         let lines: Vec<serde_json::Value> =
             said.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
         let messages: Vec<&str> = lines.iter().filter_map(|line| line["msg"].as_str()).collect();
-        assert_eq!(messages, ["restoring snapshot", "added member", "restored snapshot"]);
+        assert_eq!(messages, ["restoring snapshot", "added member", "restored snapshot", "made a new cluster"]);
         assert_eq!(lines[0]["data-dir"].as_str(), member.data_dir.to_str());
         assert_eq!(lines[1]["added-peer-peer-urls"][0].as_str(), Some(&*peer));
         modes(&member.data_dir);
@@ -514,6 +514,8 @@ fn a_whole_cluster_is_restored_at_once() {
     let expected = format!("revision {}, hash {}", before.revision, before.hash);
     assert_eq!(said.lines().filter(|line| line.ends_with(&expected)).count(), 3, "{said}");
     assert!(said.ends_with("3 members restored, all with the same data\n"), "{said}");
+    let summary = format!("New revision: {}, not raised", before.revision);
+    assert_eq!(String::from_utf8_lossy(&made.stderr).matches(&summary).count(), 1);
     // A second restore is refused, and does not change the files of the first one.
     let again = run();
     assert!(!again.status.success() && output.join("m0/member/wal").is_dir());

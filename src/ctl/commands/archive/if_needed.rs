@@ -1,20 +1,72 @@
 //! `archive restore --if-needed`, for an init container. A member that has lost its volume must rejoin its cluster,
 //! whose other members may have writes that the archive lacks.
 
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use lockstep_core::member::boot;
+use lockstep_host::os::disk::DirLock;
+use lockstep_host::text::time;
 
 use crate::client::{Settings, block_on};
 use crate::commands::recover::probe::{self, Answer, PAUSE};
 use crate::commands::snapshot::failed;
 use crate::flags::Flags;
 use crate::offline::Request;
-use crate::offline::directory::Unfinished;
+use crate::offline::directory::{MEMBER, Unfinished};
+use crate::offline::salvage::ASIDE_DIR;
 use crate::offline::swap::Place;
 use crate::progress::Stages;
-use crate::{Failure, code, missing};
+use crate::{Failure, code, missing, say_error};
+
+/// The folders of a member that has neither a store nor a log. A restore needs their names. Dropping this moves them
+/// back, since their notes keep the member from starting a new cluster.
+pub(super) struct Leftovers {
+    aside: PathBuf,
+    /// From where, and to where.
+    moved: Vec<(PathBuf, PathBuf)>,
+}
+
+impl Leftovers {
+    pub(super) fn move_away(Request { data_dir, wal_dir, .. }: &Request) -> Result<Leftovers, Failure> {
+        let mut leftovers = Leftovers { aside: data_dir.join(ASIDE_DIR), moved: Vec::new() };
+        let (member, name) = (data_dir.join(MEMBER), format!("before-restore-{}", time::unix_ms()));
+        let _lock = member.is_dir().then(|| DirLock::acquire(&member)).transpose().map_err(failed)?;
+        // A separate log is usually on another file system.
+        let log = wal_dir.iter().map(|dir| match dir.starts_with(data_dir) {
+            true => (dir.clone(), leftovers.aside.join(format!("{name}.wal"))),
+            false => (dir.clone(), dir.with_added_extension(&name)),
+        });
+        let moves = Vec::from_iter(log.chain([(member, leftovers.aside.join(&name))]));
+        for (from, to) in moves.into_iter().filter(|(from, _)| from.is_dir() && !from.is_symlink()) {
+            let moved = to.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::rename(&from, &to));
+            moved.map_err(|error| failed(format!("moving {} out of the way: {error}", from.display())))?;
+            leftovers.moved.push((from, to));
+        }
+        Ok(leftovers)
+    }
+
+    /// After a restore, removes the notes, and names the data that stays.
+    pub(super) fn discard(mut self) {
+        let moved = Vec::from_iter(self.moved.drain(..).map(|(_, to)| to));
+        moved.iter().for_each(|dir| remove_notes(dir));
+        let _ = fs::remove_dir(&self.aside);
+        for dir in
+            moved.iter().filter(|dir| !dir.starts_with(&self.aside)).chain([&self.aside]).filter(|dir| dir.exists())
+        {
+            say_error(&format!("Warning: {} is kept. It may have writes that the archive lacks.", dir.display()));
+        }
+    }
+}
+
+impl Drop for Leftovers {
+    fn drop(&mut self) {
+        self.moved.iter().rev().for_each(|(from, to)| _ = fs::rename(to, from));
+        let _ = fs::remove_dir(&self.aside);
+    }
+}
 
 /// `None` if the restore is needed.
 pub(super) fn why_needless(flags: &Flags, settings: &Settings, request: &Request) -> Result<Option<String>, Failure> {
@@ -23,14 +75,14 @@ pub(super) fn why_needless(flags: &Flags, settings: &Settings, request: &Request
     }
     let Request { data_dir, wal_dir, .. } = request;
     let has_files = Place { data_dir: data_dir.clone(), wal_dir: wal_dir.clone() }.has_files().map_err(failed)?;
-    // A member that is being repaired has put its files aside.
-    if has_files || data_dir.join("damaged").exists() {
+    if has_files {
         return Ok(Some(format!("{} has a member", data_dir.display())));
     }
     missing::disable();
     let survivor = find_survivor(settings, Duration::from_nanos(flags.duration("wait").max(0) as u64))?;
     // No server starts beside what an interrupted restore has left.
     if survivor.is_some() && data_dir.join(boot::RESTORING_DIR).exists() {
+        let _leftovers = Leftovers::move_away(request)?;
         drop(Unfinished::begin(data_dir, wal_dir.as_deref()).map_err(failed)?);
     }
     Ok(survivor.map(|url| format!("a member of a cluster answers at {url}")))
@@ -46,7 +98,8 @@ fn find_survivor(settings: &Settings, limit: Duration) -> Result<Option<&String>
             match answer {
                 // This member has just been restored, too. A member with a leader tells its term only to its users.
                 Answer::Page(page) if !page.has_leader && page.last_term <= boot::restored_at(0).term => {}
-                Answer::Page(_) | Answer::Status { .. } => return Ok(Some(url)),
+                Answer::Waiting(page) if !page.has_data() => {}
+                Answer::Page(_) | Answer::Waiting(_) | Answer::Status { .. } => return Ok(Some(url)),
                 Answer::Unclear(why) => doubt = Some(format!("cannot tell whether a member runs at {url}: {why}")),
                 Answer::Silent(_) => {}
             }
@@ -57,4 +110,16 @@ fn find_survivor(settings: &Settings, limit: Duration) -> Result<Option<&String>
         stages.count("s: waiting for members that are starting", began.elapsed().as_secs());
         std::thread::sleep(4 * PAUSE);
     }
+}
+
+/// Removes notes, locks and empty folders, and then the folder itself unless it has more.
+fn remove_notes(dir: &Path) {
+    for path in fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
+        if path.is_dir() && !path.is_symlink() && !path.ends_with(ASIDE_DIR) {
+            remove_notes(&path);
+        } else if path.ends_with(DirLock::FILE) || path.extension().is_some_and(|end| end == "json") {
+            let _ = fs::remove_file(path);
+        }
+    }
+    let _ = fs::remove_dir(dir);
 }

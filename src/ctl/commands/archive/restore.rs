@@ -5,7 +5,7 @@ use std::path::Path;
 use lockstep_core::member::archive::catalog::{Contents, Plan, Target};
 use lockstep_host::text::time;
 
-use super::if_needed::why_needless;
+use super::if_needed::{Leftovers, why_needless};
 use super::{TO_INDEX, TO_REVISION, TO_TIME};
 use crate::client::Settings;
 use crate::commands::snapshot::{self, bump, failed, path_of};
@@ -78,6 +78,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         emit(format!("Nothing to restore: {why}.\n").as_bytes());
         return Ok(());
     }
+    let leftovers = flags.bool("if-needed").then(|| Leftovers::move_away(&request)).transpose()?;
     if file.is_none() {
         restore::check(&request).map_err(failed)?;
     }
@@ -94,8 +95,12 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     let mut stages = Stages::default();
     let mut show = |event: Event<'_>| super::show(&mut stages, event);
     let mut say: fn(&str) = |text| emit(format!("{text}\n").as_bytes());
-    let Restored { index, revision, new_revision } = match &file {
-        None => restore::to_directory(&bucket, &plan, raise, &request, &mut show).map_err(failed)?,
+    let (Restored { index, revision, new_revision }, summary) = match &file {
+        None => {
+            let (restored, summary) =
+                restore::to_directory(&bucket, &plan, raise, &request, &mut show).map_err(failed)?;
+            (restored, Some(summary))
+        }
         Some(path) => {
             let output = Output::create(path).map_err(failed)?;
             let beside = output.part().map(|part| part.parent().unwrap_or(Path::new("")).to_owned());
@@ -104,10 +109,11 @@ fn run(context: &mut Context) -> Result<(), Failure> {
                 restore::to_snapshot(&bucket, &plan, raise, (&above, output.file()), &mut show).map_err(failed)?;
             say = output.info_printer();
             output.finish().map_err(failed)?;
-            restored
+            (restored, None)
         }
     };
     drop(stages);
+    leftovers.into_iter().for_each(Leftovers::discard);
     let (timeline, place) = (plan.timeline.number, file.as_ref().unwrap_or(&request.data_dir).display());
     say(&format!("Restored revision {revision} of timeline {timeline} to {place}."));
     if let Target::Time { unix_ms } = target {
@@ -151,6 +157,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     if file.is_none() && request.initial_cluster.contains(',') {
         say(&format!("All members need the same state. These flags restore it: {same}"));
     }
+    summary.iter().for_each(snapshot::show_summary);
     Ok(())
 }
 

@@ -7,21 +7,18 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
-use lockstep_core::interop::restore::NewCluster;
 use lockstep_core::interop::store::{self, Export, For, Loaded};
 use lockstep_core::member::archive::catalog::{self, Contents, Plan};
-use lockstep_core::member::boot;
-use lockstep_core::member::membership::Member;
+use lockstep_core::member::summary::Summary;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::mvcc::{self, Store};
 use lockstep_core::ports::bucket::Bucket;
-use lockstep_core::wal::{self, SnapshotMark};
-use lockstep_host::net::initial_cluster::{Bootstrap, bootstrap_of};
-use lockstep_proto::raftpb::HardState;
 
 use super::draft::with_draft;
 use super::{Error, Event, Rebuilding, failed, rebuild_temporarily};
 use crate::offline::directory::{STORE, Unfinished};
+use crate::offline::ending::Ending;
+use crate::offline::salvage::ASIDE_DIR;
 use crate::offline::{Request, alarms};
 
 /// No cluster writes more revisions in a millisecond.
@@ -87,10 +84,11 @@ impl Raise {
     }
 }
 
-/// Checks the flags of the new member and its directory, before anything is downloaded.
+/// Checks the flags of the new member and its directory, before anything is downloaded. Files that a repair has put
+/// aside may stay there.
 pub(crate) fn check(request: &Request) -> Result<(), Error> {
-    bootstrap(request, "")?;
-    Ok(Unfinished::check_named(["data-dir", "wal-dir"], &request.data_dir, request.wal_dir.as_deref())?)
+    ending(request, "")?;
+    Ok(Unfinished::check_beside(ASIDE_DIR, &request.data_dir, request.wal_dir.as_deref())?)
 }
 
 /// If this fails, everything that was created is removed.
@@ -100,7 +98,7 @@ pub(crate) fn to_directory(
     raise: Raise,
     request: &Request,
     say: &mut dyn FnMut(Event<'_>),
-) -> Result<Restored, Error> {
+) -> Result<(Restored, Summary), Error> {
     make_directory(bucket, plan, raise, request, None, say)
 }
 
@@ -113,7 +111,7 @@ pub(crate) fn to_successor(
     request: &Request,
     check_lost: CheckLost<'_>,
     say: &mut dyn FnMut(Event<'_>),
-) -> Result<Restored, Error> {
+) -> Result<(Restored, Summary), Error> {
     make_directory(bucket, plan, raise, request, Some(check_lost), say)
 }
 
@@ -143,34 +141,28 @@ fn make_directory(
     request: &Request,
     check_lost: Option<CheckLost<'_>>,
     say: &mut dyn FnMut(Event<'_>),
-) -> Result<Restored, Error> {
-    let raise = if bootstrap(request, "")?.members.len() == 1 { raise.once() } else { raise };
+) -> Result<(Restored, Summary), Error> {
+    let raise = if ending(request, "")?.members.len() == 1 { raise.once() } else { raise };
     let unfinished = Unfinished::begin(&request.data_dir, request.wal_dir.as_deref())?;
     let new_cluster = |store: &mut Store| {
         let (restored, notes) = (raise.apply(store)?, alarms::disarm(store)?);
         // The `lockstepctl` of 0.3.0 keeps alarms, which is another state.
         let disarmed = if notes.is_empty() { "" } else { "/disarmed" };
         let state = format!("/{:x}/{}/{}{disarmed}", plan.timeline.id, restored.index, restored.new_revision);
-        let Bootstrap { members, local_id, cluster_id, .. } = bootstrap(request, &state)?;
+        let mut ending = ending(request, &state)?;
         // The index goes on, so that the store can stay where it is.
-        let first = boot::restored_at(members.len());
-        let start = SnapshotMark { index: first.index.max(restored.index + 1), ..first };
-        let rows =
-            members.into_iter().map(|m| Member { id: m.id, name: m.name, peer_urls: m.peer_urls, ..Member::default() });
-        let rows = rows.map(|member| (member.id, member.to_json().into())).collect();
-        store::revise(store, &Loaded::default(), &mut NewCluster::new(0, (start.index, start.term), rows))?;
+        ending.start.index = ending.start.index.max(restored.index + 1);
+        store::revise(store, &Loaded::default(), &mut ending.keep(0))?;
         if check_lost.is_some() {
             let id = plan.timeline.cluster_id;
             store.bucket_put(mvcc::Bucket::MembersRemoved, format!("{id:x}").as_bytes(), b"removed");
         }
-        store.set_consistent_index(start.index, start.term);
-        let state = HardState { term: Some(start.term), vote: Some(0), commit: None };
-        let synced = unfinished.log_behind(start, wal::Metadata { member_id: local_id, cluster_id }, state)?.sync();
-        synced.map_err(|error| Error::Refused(format!("creating the write-ahead log: {error}")))?;
-        Ok::<_, Error>((restored, notes))
+        store.set_consistent_index(ending.start.index, ending.start.term);
+        ending.write_log(&unfinished)?;
+        Ok::<_, Error>((restored, ending.summary(restored.revision, restored.new_revision), notes))
     };
     let root = unfinished.root();
-    let (restored, notes) = with_draft(&root, |disk| {
+    let (restored, summary, notes) = with_draft(&root, |disk| {
         Ok(Rebuilding::load(bucket, plan, (disk, &root), say)?.finish(say)?.change(new_cluster)?.0)
     })?;
     let store = root.join(STORE);
@@ -178,11 +170,9 @@ fn make_directory(
     check_lost.map_or(Ok(()), |check| check()).map_err(Error::Refused)?;
     unfinished.finish()?;
     notes.iter().for_each(|note| say(Event::Note(note)));
-    Ok(restored)
+    Ok((restored, Summary { stops_old_members: check_lost.is_some(), ..summary }))
 }
 
-fn bootstrap(request: &Request, state: &str) -> Result<Bootstrap, Error> {
-    let token = format!("{}{state}", request.initial_cluster_token);
-    bootstrap_of(&request.name, &request.initial_advertise_peer_urls, &request.initial_cluster, &token)
-        .map_err(Error::Refused)
+fn ending(request: &Request, state: &str) -> Result<Ending, Error> {
+    Ending::of(request, state).map_err(Error::Refused)
 }
