@@ -36,6 +36,8 @@ pub struct Log {
     pub last_index: u64,
     /// Whether the end of the log is missing or damaged, so that it may have had later entries.
     pub is_cut: bool,
+    /// The index and the term of the last snapshot that has replaced all entries; zeros if none is known.
+    pub snapshot: (u64, u64),
     segments: BTreeMap<u64, (Sectors, String)>,
     /// In ascending order, with gaps.
     places: Vec<Place>,
@@ -147,6 +149,7 @@ impl Log {
             return Err(Error::NotOurs { file: path.to_owned(), what });
         }
         self.places.retain(|place| place.index > header.state.snapshot.index && place.index < header.first_index);
+        self.snapshot = (header.state.snapshot.index, header.state.snapshot.term);
         (self.last_index, self.commit, self.is_cut) =
             (header.first_index.saturating_sub(1), header.state.commit, false);
         Ok(())
@@ -182,6 +185,7 @@ impl Log {
             Kind::HardState => self.commit = words::<3>(payload).map_or(self.commit, |[_, _, commit]| commit),
             Kind::Snapshot => {
                 self.places.clear();
+                self.snapshot = words::<2>(payload).unwrap_or_default().into();
                 (self.last_index, self.is_cut) = words::<2>(payload).map_or((0, true), |[index, _]| (index, false));
             }
             // Until the header of that segment is read.

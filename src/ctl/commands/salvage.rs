@@ -5,6 +5,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use lockstep_core::member::bump::MOST_AMOUNT;
+use lockstep_core::member::salvage::{Decisions, LEASE_TTL_S};
 use lockstep_core::ports::bucket::Bucket;
 use lockstep_host::golang::{base64, quote};
 use serde_json::{Value, json};
@@ -102,6 +103,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         _ => lines(&report, &request.output).join("\n"),
     };
     emit(format!("{shown}\n").as_bytes());
+    snapshot::show_summary(&report.summary);
     if report.is_complete() { Ok(()) } else { Err(Failure::silent(INCOMPLETE)) }
 }
 
@@ -143,13 +145,42 @@ fn lines(report: &Report, output: &Path) -> Vec<String> {
             end => format!("Doubtful: the keys from {} to before {}.", quote(key), quote(end)),
         });
     }
+    lines.extend(decided(report).iter().map(|what| format!("Decided: {what}.")));
     lines.push(match (report.is_complete(), report.is_auth_enabled) {
         (true, _) => "No key is lost or doubtful.".to_owned(),
         (false, true) => "Authentication is on in the new directory.".to_owned(),
         (false, false) => "Authentication is off in the new directory.".to_owned(),
     });
-    lines.push(format!("The revision is now {}, and all older ones are compacted.", report.new_revision));
-    lines.push(format!("The new cluster {:x} has the members {}.", report.cluster_id, plain(&initial_cluster(report))));
+    lines.push(format!("The revision is now {}, and all older ones are compacted.", report.summary.revision));
+    lines.push(format!(
+        "The new cluster {:x} has the members {}.",
+        report.summary.cluster_id,
+        plain(&initial_cluster(report))
+    ));
+    lines
+}
+
+fn decided(report: &Report) -> Vec<String> {
+    let Decisions { leases, roles, tenants, is_root_lost, is_root_granted } = &report.decisions;
+    let facts = [
+        (
+            report.is_searched,
+            "the store has lost its header or its list of tables. The newest commit that a search has found is used",
+        ),
+        (*is_root_lost, "the user root is lost, so authentication is off. Start the member with --root-password-file"),
+        (report.has_unverified_rows, "rows of lost revisions are used without a checksum, and may be damaged"),
+        (*is_root_granted, "the user root has the role root again. Its password may be an older one"),
+        (report.removed_alarms > 0, "the alarms of the former members are removed"),
+    ];
+    let mut lines = Vec::from_iter(facts.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text.to_owned()));
+    lines.extend(report.unproven_copy.map(|name| {
+        format!("the {name} is used, although it may be of another history. If so, keys are missing, too")
+    }));
+    for (id, key) in leases.iter().flat_map(|(id, keys)| keys.iter().map(move |key| (id, quote(key)))) {
+        lines.push(format!("key {key} has lost its lease {id:016x}, which is granted again for {LEASE_TTL_S} s"));
+    }
+    lines.extend(roles.iter().map(|role| format!("role {role:?} is lost, and is added again without permissions")));
+    lines.extend(tenants.iter().map(|name| format!("tenant {name:?} is left out, because it overlaps a newer one")));
     lines
 }
 
@@ -174,17 +205,34 @@ fn to_json(report: &Report) -> Value {
         "entries": doubtful_entries,
         "keys": Vec::from_iter(keys),
     });
+    let Decisions { leases, roles, tenants, is_root_lost, is_root_granted } = &report.decisions;
+    let leases = leases.iter().map(|(id, keys)| {
+        let keys = Vec::from_iter(keys.iter().map(|key| base64(key)));
+        json!({ "id": format!("{id:016x}"), "ttl": LEASE_TTL_S, "keys": keys })
+    });
+    let decided = json!({
+        "searched_store": report.is_searched,
+        "unverified_rows": report.has_unverified_rows,
+        "unproven_copy": report.unproven_copy,
+        "granted_leases": Vec::from_iter(leases),
+        "root_lost": is_root_lost,
+        "root_role_granted": is_root_granted,
+        "empty_roles": roles,
+        "removed_tenants": tenants,
+        "removed_alarms": report.removed_alarms,
+    });
     json!({
         "complete": report.is_complete(),
         "sources": report.sources,
         "corrected_bits": report.corrected_bits,
         "revision": report.revision,
-        "new_revision": report.new_revision,
-        "cluster_id": format!("{:x}", report.cluster_id),
+        "new_revision": report.summary.revision,
+        "cluster_id": format!("{:x}", report.summary.cluster_id),
         "initial_cluster": initial_cluster(report),
         "auth_enabled": report.is_auth_enabled,
         "lost": lost,
         "doubtful": doubtful,
+        "decided": decided,
     })
 }
 

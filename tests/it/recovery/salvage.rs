@@ -1,5 +1,8 @@
 //! `lockstepctl salvage`, on the directory of a real member with each kind of damage.
 
+mod decisions;
+mod search;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -194,6 +197,7 @@ impl Stopped {
         self.cluster.members[0].kill();
         let revision = found.header.expect("a header").revision;
         assert!(revision > self.revision && report["new_revision"] == revision, "{revision}: {report}");
+        assert!(ended.stderr.contains(&format!("New revision: {revision}, raised")), "{}", ended.stderr);
         (report, found.kvs)
     }
 
@@ -247,6 +251,25 @@ fn a_complete_log_replaces_any_damaged_store() {
     ];
     for (what, files) in cases {
         assert_eq!(member.loses_nothing(what, &files, "")["sources"], json!(["log"]), "{what}");
+    }
+}
+
+#[test]
+fn a_store_without_its_header_or_an_upper_page_is_searched() {
+    let mut member = Stopped::new(false);
+    let files = member.files().released();
+    member.loses_nothing("the layout", &files.clone().with_store(|store| store[..512].fill(0)), "");
+    let (report, kvs) = member.salvage(&files.clone().in_branches(BYTE), "");
+    assert!(kvs == member.kvs && report["decided"]["unverified_rows"] == true, "{report}");
+    assert_eq!(report["doubtful"]["up_to_revision"], member.revision);
+    let no_list = files.clone().with_store(|store| {
+        positions(store, b"members_removed").into_iter().for_each(|at| store[at / 4096 * 4096..][..4096].fill(0));
+    });
+    let url = member.cluster.members[0].peer_url();
+    let flags = format!("--allow-auth-off --name m0 --initial-advertise-peer-urls {url}");
+    for (files, flags) in [(files.with_store(|store| store[..4096].fill(0)), ""), (no_list, &flags)] {
+        let (report, kvs) = member.salvage(&files, flags);
+        assert!(kvs == member.kvs && report["decided"]["searched_store"] == true, "{report}");
     }
 }
 
@@ -362,8 +385,12 @@ fn a_backup_or_the_archive_has_what_the_directory_lacks() {
 }
 
 #[test]
-fn a_backup_from_before_a_restore_is_refused() {
-    let Stopped { mut cluster, ctl, .. } = Stopped::new(false);
+fn of_the_backups_from_before_a_restore_only_the_restored_one_is_used() {
+    let mut cluster = Cluster::lockstep(1, &[]);
+    let ctl = Ctl::of(&cluster);
+    cluster.set(0, "large", noise(2_000));
+    ["snapshot save earlier.db", "put a 1", "snapshot save backup.db"].iter().for_each(|line| _ = ctl.ok(line));
+    cluster.members[0].kill();
     let (url, restored) = (cluster.members[0].peer_url(), cluster.dir().join("restored"));
     let token = cluster.dir().file_name().expect("a name").display().to_string();
     ctl.ok(&format!(
@@ -372,12 +399,24 @@ fn a_backup_from_before_a_restore_is_refused() {
     ));
     cluster.members[0].switch_to(Kind::Lockstepd, &restored);
     cluster.members[0].restart();
-    cluster.set(0, "later", "");
-    let line = "salvage --data-dir restored --output new --backup backup.db";
-    ctl.fails(line, "is in use by a running server");
+    // The new log repeats the index and the term of both backups.
+    (0..20).for_each(|nth| cluster.set(0, format!("later{nth}"), ""));
+    ctl.fails("salvage --data-dir restored --output new", "is in use by a running server");
+    let (kvs, revision) = (cluster.client(0).range(get_all()).expect("the keys").kvs, ctl.revision());
     cluster.members[0].terminate();
-    ctl.fails(line, "or from before a restore");
-    assert!(!cluster.dir().join("new").exists());
+    let mut member = Stopped { files: Files::read(&restored), cluster, ctl, old_store: Vec::new(), kvs, revision };
+    let mut no_store = member.files().with_store(Vec::clear);
+    for files in [&member.files(), &no_store] {
+        member.refuses(files, "--backup earlier.db", "or from before a restore");
+        member.loses_nothing("the origin", files, "--backup backup.db");
+    }
+    let other_log = "--wal-dir m0.etcd/member/wal";
+    member.refuses(&member.files(), other_log, "the log has the history");
+
+    // Earlier releases note no history.
+    no_store.0.retain(|path, _| !path.ends_with("history.json"));
+    let (report, _) = member.salvage(&no_store, "--backup backup.db");
+    assert!(report["complete"] == false && report["decided"]["unproven_copy"] == "backup", "{report}");
 }
 
 #[test]
@@ -396,7 +435,7 @@ fn bad_input_is_refused_and_leaves_nothing() {
         (aside, "", "salvage --data-dir damaged/damaged"),
         (newer, "", "has format 99"),
         (etcd, "", "lockstepctl import --from-etcd"),
-        (member.files().without(WAL_DIR).in_header(BYTE), "", "neither keys nor entries"),
+        (member.files().without(WAL_DIR).with_store(|store| store.fill(0)), "", "neither keys nor entries"),
         (member.files(), "--output m0.etcd", "is not empty"),
         (member.files(), "--output damaged/new", "is never written to"),
         (member.files(), "--data-dir none", "is not a data directory"),

@@ -1,15 +1,17 @@
 //! Builds the newest state of which nothing is lost: a complete copy, with the entries that follow it without a gap.
 //!
-//! A snapshot does not name its cluster, and a restore can repeat ids and indexes. So a copy must share a member with
-//! the damaged directory, and agree with the terms of its log and the rows of its store.
+//! A copy must be of the [same history](super::kinship), and agree with the terms of the damaged log and the rows of
+//! the damaged store.
 
 use std::path::Path;
 
 use lockstep_core::interop::store::{self, Everything};
 use lockstep_core::member::archive::catalog::{Target, unseen_revision};
+use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::bucket::Bucket;
 use lockstep_host::text::time;
 
+use super::kinship::{self, other_history};
 use super::{Damaged, Error, Request, State, Work, follow, merge};
 use crate::offline::archive::{self, Event, Rebuilding};
 use crate::offline::directory::STORE;
@@ -19,14 +21,15 @@ use crate::offline::replay::Replay;
 /// The directory's own data is preferred to a copy that leads no further.
 pub(super) fn newest(damaged: &Damaged, request: &Request<'_>, work: &mut Work<'_>) -> Result<State, Error> {
     let log = &damaged.log;
-    let intact = damaged.surveys.iter().find(|survey| survey.damage() == 0);
+    let intact = damaged.surveys.iter().find(|survey| survey.damage() == 0 && !survey.commit.is_searched);
     let mut reach = log.reach(intact.and_then(|survey| survey.commit.index()).unwrap_or(0));
     let mut best = None;
-    let backup = request.backup.as_deref().map(|path| of_backup(path, damaged, work)).transpose()?;
+    let backup = request.backup.as_deref().map(|path| of_backup(path, work)).transpose()?;
     let archived = request.archive.map(|bucket| of_archive(bucket, request.timeline, damaged, work)).transpose()?;
-    for mut copy in backup.into_iter().chain(archived) {
+    for copy in backup.into_iter().chain(archived) {
+        let (mut copy, is_identified) = kinship::place(copy, damaged, work)?;
         let (name, view) = (copy.sources[0], copy.replay.applier.view());
-        let (index, term) = (view.consistent_index(), view.term());
+        let (index, term, revision) = (view.consistent_index(), view.term(), view.rev());
         drop(view);
         if log.term(index).is_some_and(|own| own != term && term != 0) {
             return Err(other_history(name, &format!("the log has another entry {index}")));
@@ -35,8 +38,10 @@ pub(super) fn newest(damaged: &Damaged, request: &Request<'_>, work: &mut Work<'
         if leads_further {
             follow::until_gap(&mut copy, log, work)?;
         }
-        compare(&copy, name, damaged)?;
+        // The store confirms the copy by a row that the log has added to it, or else by the copy's newest row.
+        let is_confirmed = compare(&copy, name, damaged, index)? >= copy.replay.applier.view().rev().min(revision + 1);
         if leads_further {
+            work.report.unproven_copy = (!is_identified && !is_confirmed).then_some(name);
             (reach, best) = (log.reach(index), Some(copy));
         }
     }
@@ -50,20 +55,18 @@ pub(super) fn newest(damaged: &Damaged, request: &Request<'_>, work: &mut Work<'
     }
     follow::until_gap(&mut state, log, work)?;
     if intact.is_none() {
-        compare(&state, "log", damaged)?;
+        compare(&state, "log", damaged, 0)?;
     }
     Ok(state)
 }
 
-fn of_backup(path: &Path, damaged: &Damaged, work: &mut Work<'_>) -> Result<State, Error> {
+fn of_backup(path: &Path, work: &mut Work<'_>) -> Result<State, Error> {
     let snapshot = Snapshot::open(path, "open")?;
     snapshot.verify(false)?;
     let ((scratch, disk), of) = (work.scratch()?, snapshot.database_bytes());
     let mut show = |bytes: u64| (work.show)("loading the backup", bytes, of);
     store::load(&disk, STORE, Watched::new(&snapshot, &mut show), of, &mut Everything)?;
-    let state = State { replay: Replay::open_written(disk, STORE)?, sources: vec!["backup"], _scratch: scratch };
-    check_members(&state, damaged)?;
-    Ok(state)
+    Ok(State { replay: Replay::open_written(disk, STORE)?, sources: vec!["backup"], _scratch: scratch })
 }
 
 /// The newest state of the archive, or the last one before a damaged object.
@@ -79,11 +82,11 @@ fn of_archive(bucket: &dyn Bucket, named: Option<u64>, damaged: &Damaged, work: 
         all.retain(|one| one.timeline.cluster_id == id && named.is_none_or(|named| named == one.timeline.number));
         if all.is_empty() {
             let text = format!("the archive is of another cluster: this directory is of {id:x}. It has:{timelines}");
-            return Err(Error::Refused(text));
+            return Err(Error::Unusable(text));
         }
     }
     let mut target = Target::Newest;
-    let state = loop {
+    loop {
         let (scratch, disk) = work.scratch()?;
         let mut say = |event: Event<'_>| match event {
             Event::Downloading { bytes, of } => (work.show)("downloading", bytes, of),
@@ -98,35 +101,20 @@ fn of_archive(bucket: &dyn Bucket, named: Option<u64>, damaged: &Damaged, work: 
                 work.report.notes.push(format!("Warning: {source}. The archive is used up to revision {revision}."));
                 target = Target::Revision(revision);
             }
-            rebuilt => break State { replay: rebuilt?, sources: vec!["archive"], _scratch: scratch },
+            rebuilt => return Ok(State { replay: rebuilt?, sources: vec!["archive"], _scratch: scratch }),
         }
-    };
-    if damaged.log.metadata.is_none() {
-        check_members(&state, damaged)?;
     }
-    Ok(state)
 }
 
-fn check_members(copy: &State, damaged: &Damaged) -> Result<(), Error> {
-    let theirs = copy.replay.applier.membership();
-    let mut ids = damaged.ids.iter().copied().chain(damaged.log.metadata.map(|owner| owner.member_id));
-    if ids.any(|id| theirs.member(id).is_some() || theirs.is_removed(id)) {
-        return Ok(());
-    }
-    let name = copy.sources[0];
-    Err(Error::Refused(format!("the {name} is of another cluster: the damaged directory knows none of its members")))
-}
-
-fn compare(state: &State, name: &str, damaged: &Damaged) -> Result<(), Error> {
-    let view = state.replay.applier.view();
+/// Fails if the damaged store contradicts the state. Returns the highest revision that the state shares with a commit
+/// at or after `index`.
+fn compare(state: &State, name: &str, damaged: &Damaged, index: u64) -> Result<i64, Error> {
+    let (view, mut highest) = (state.replay.applier.view(), 0);
     for survey in &damaged.surveys {
-        if !survey.agrees_with(&view)? {
-            return Err(other_history(name, "the store has other revisions"));
+        let shared = survey.shared_with(&view)?.ok_or_else(|| other_history(name, "the store has other revisions"))?;
+        if survey.commit.index() >= Some(index) {
+            highest = highest.max(shared);
         }
     }
-    Ok(())
-}
-
-fn other_history(name: &str, why: &str) -> Error {
-    Error::Refused(format!("the {name} is of another cluster, or from before a restore: {why}"))
+    Ok(highest)
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::touched::Touch;
+use lockstep_core::member::auth::Change;
 use lockstep_core::wal::salvage::Log;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::etcdserverpb::compare::CompareTarget;
@@ -67,6 +68,25 @@ pub(super) fn touches(entry: &Entry, mut f: impl FnMut(Touch<'_>)) -> bool {
         command.touches(&mut f);
     }
     true
+}
+
+/// Whether the readable entries show that authentication was on at their end. After a loss, the state may not show it.
+pub(super) fn shows_auth_on(log: &Log) -> Result<bool, Error> {
+    let (mut is_on, mut next) = (false, 1);
+    while let entries @ [.., last] = &log.entries(next, CHUNK_BYTES)?[..] {
+        next = last.index() + 1;
+        let normal = entries.iter().filter(|entry| entry.r#type() == EntryType::EntryNormal);
+        for request in normal.filter_map(|entry| InternalRaftRequest::decode(entry.data()).ok()) {
+            let has_user = request.header.as_ref().is_some_and(|header| !header.username.is_empty());
+            is_on = match Command::of(&request) {
+                Some(Command::ChangeAuth(Change::Disable)) => false,
+                Some(Command::ChangeAuth(Change::Enable) | Command::LogIn(_)) => true,
+                Some(Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_)) => is_on || has_user,
+                _ => is_on,
+            };
+        }
+    }
+    Ok(is_on)
 }
 
 /// Whether the result of an entry may depend on the value of one of these keys.

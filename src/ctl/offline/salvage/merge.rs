@@ -6,13 +6,16 @@
 //! need its revisions and its lease, and an older value must not take its place.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_core::member::apply::touched::Touch;
 use lockstep_core::member::apply::v2::is_of_the_tree;
+use lockstep_core::member::salvage::{self, Decisions};
 use lockstep_core::mvcc::read::{self, Read, Revision};
 use lockstep_core::mvcc::salvage::{Found, Head};
-use lockstep_core::mvcc::{Bucket, Loader, View, header};
+use lockstep_core::mvcc::{Bucket, Loader, Options, Store, View, header};
+use lockstep_core::ports::disk::Disk;
 use lockstep_core::wal::salvage::Log;
 use prost::Message;
 
@@ -45,15 +48,29 @@ pub(super) fn merge(survey: &Survey, exact: State, log: &Log, work: &mut Work<'_
     for hole in survey.holes.iter().filter(|hole| hole.up_to.is_none_or(|up_to| up_to.main > floor)) {
         // A transaction may have rows on both sides of a bound.
         let first = hole.after.map_or(0, |after| after.main).max(floor + 1);
-        work.report.lose_revisions(first, hole.up_to.map(|up_to| up_to.main), survey.revision());
+        work.report.lose_revisions(first, hole.up_to.map(|up_to| up_to.main), survey.revision().max(survey.last_loose));
     }
     buckets(survey, &view, &mut rows.loader, work)?;
     rows.loader.finish()?;
+    work.report.is_searched = survey.commit.is_searched;
+    if work.report.has_diverged() {
+        work.report.decisions = reconcile(survey, disk.clone())?;
+    }
     let mut sources = [&["store"][..], &exact.sources[..]].concat();
     if is_log_used && !sources.contains(&"log") {
         sources.push("log");
     }
     Ok(State { replay: Replay::open_written(disk, STORE)?, sources, _scratch: scratch })
+}
+
+fn reconcile(survey: &Survey, disk: Arc<dyn Disk>) -> Result<Decisions, Error> {
+    let (mut store, mut backend) = Store::open_written(disk, STORE, Options::default())?;
+    backend.keep()?;
+    let decisions = salvage::reconcile(&mut store, |key| survey.commit.table(Bucket::Meta).entries.contains_key(key))?;
+    if let Some(batch) = store.seal() {
+        store.committed(backend.commit(&batch)?);
+    }
+    Ok(decisions)
 }
 
 /// Takes the newest row of each key from the exact state, unless the commit shows that it was compacted.
@@ -86,7 +103,7 @@ fn later_rows(
     work: &mut Work<'_>,
 ) -> Result<(), Error> {
     let (mut done, mut holes) = (0, Vec::new());
-    survey.commit.for_each_row(|found| {
+    let mut take = |found: Found<'_>| {
         match found {
             Found::Row(revision, row) if revision.main > floor => rows.push(revision, Bytes::copy_from_slice(row))?,
             Found::Head(Head { revision, kv, .. }) if revision.main > floor => {
@@ -96,16 +113,21 @@ fn later_rows(
                 });
                 rows.push(revision, row)?;
             }
-            Found::Hole(hole) => holes.push(hole),
-            Found::Row(..) | Found::Head(_) => {}
+            Found::Row(..) | Found::Head(_) | Found::Hole(_) => {}
         }
         done += 1;
         work.at("copying the store", done, survey.commit.row_count())
+    };
+    survey.commit.for_each_row(|found| {
+        let Found::Hole(hole) = found else { return take(found) };
+        holes.push(hole);
+        survey.commit.for_each_loose_row(hole, |_, found| take(found))
     })?;
+    work.report.has_unverified_rows = survey.last_loose > floor;
     if holes != survey.holes {
         let text =
             "a second read of the store gives other data: copy the directory to a sound disk, and salvage the copy";
-        return Err(Error::Refused(text.to_owned()));
+        return Err(Error::Unusable(text.to_owned()));
     }
     Ok(())
 }
@@ -141,8 +163,9 @@ fn buckets(survey: &Survey, exact: &View, loader: &mut Loader, work: &mut Work<'
         let table = survey.commit.table(bucket);
         let is_replaced = |key: &[u8]| lacks_tree && is_of_the_tree(bucket, key);
         for (key, value) in exact.bucket_scan(bucket)? {
-            let is_progress = bucket == Bucket::Meta && !key.starts_with(b"lockstep");
-            if is_replaced(&key) || !is_progress && table.holes.iter().any(|hole| hole.contains(&key)) {
+            // An alarm that was disarmed since would refuse the writes in the log.
+            let is_outdated = bucket == Bucket::Alarm || bucket == Bucket::Meta && !key.starts_with(b"lockstep");
+            if is_replaced(&key) || !is_outdated && table.holes.iter().any(|hole| hole.contains(&key)) {
                 loader.entry(bucket, &key, &value)?;
             }
         }

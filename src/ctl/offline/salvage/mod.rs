@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! survey   what is left of the store, and whether another copy agrees with it
+//! kinship  whether a backup or the archive is of the same history
 //! exact    the newest state without loss: an intact commit, a backup, the archive or an empty store, and the log
 //! merge    a damaged store that is newer than that, with the rows that the exact state and the log have for it
 //! follow   applies the log, also behind its gaps
@@ -13,6 +14,7 @@
 
 mod exact;
 mod follow;
+mod kinship;
 mod merge;
 mod report;
 mod survey;
@@ -22,23 +24,26 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use lockstep_core::bit_flip::Corrector;
-use lockstep_core::interop::restore::NewCluster;
 use lockstep_core::interop::store;
 use lockstep_core::member::archive::catalog::unseen_revision;
 use lockstep_core::member::boot;
 use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::history::{self, History};
+use lockstep_core::member::repair::files::Files;
+use lockstep_core::member::repair::with_doctor;
+use lockstep_core::member::salvage::forget_root;
 use lockstep_core::mvcc::read::{self, Write};
 use lockstep_core::mvcc::{self, Bucket, Store, View};
 use lockstep_core::ports::bucket;
 use lockstep_core::ports::disk::Disk;
 use lockstep_core::wal::{self, salvage::Log};
-use lockstep_host::net::initial_cluster::{Bootstrap, bootstrap_of};
-use lockstep_proto::raftpb::HardState;
+use lockstep_host::net::initial_cluster::bootstrap_of;
 
 pub(crate) use self::report::Report;
 use self::survey::Survey;
 use super::archive::{self, Scratch};
 use super::directory::{self, MEMBER, STORE, Unfinished, real_disk};
+use super::ending::Ending;
 use super::inspect::{self, Stopped};
 use super::replay::{self, Replay};
 use super::{alarms, file, interrupt};
@@ -67,6 +72,9 @@ pub(crate) struct Request<'a> {
 pub(crate) enum Error {
     #[error("{0}")]
     Refused(String),
+    /// The files are too damaged, or do not belong together.
+    #[error("{}", with_doctor(.0))]
+    Unusable(String),
     #[error(transparent)]
     Look(#[from] inspect::Error),
     #[error(transparent)]
@@ -81,9 +89,9 @@ pub(crate) enum Error {
     Read(#[from] read::Error),
     #[error(transparent)]
     Store(#[from] store::Error),
-    #[error(transparent)]
+    #[error("{}", with_doctor(.0))]
     Log(#[from] wal::Error),
-    #[error(transparent)]
+    #[error("{}", with_doctor(.0))]
     Replay(#[from] replay::Error),
 }
 
@@ -95,6 +103,7 @@ struct Damaged {
     /// The members that the store names, and the ids of these and of the removed ones.
     members: Vec<Member>,
     ids: Vec<u64>,
+    history: History,
 }
 
 /// A store in a temporary folder.
@@ -160,18 +169,19 @@ impl Damaged {
         let is_foreign = |owner: &wal::Metadata| !members.is_empty() && !ids.contains(&owner.member_id);
         if let Some(owner) = log.metadata.filter(is_foreign).filter(|_| request.wal_dir.is_some()) {
             let id = owner.member_id;
-            return Err(Error::Refused(format!(
+            return Err(Error::Unusable(format!(
                 "--wal-dir has the log of member {id:x}, which the store does not know"
             )));
         }
         if surveys.is_empty() && log.last_index == 0 {
             return Err(nothing_left(request));
         }
-        let damaged = Damaged { log, surveys, members, ids };
+        let history = history_of(stopped, &surveys)?;
+        let damaged = Damaged { log, surveys, members, ids, history };
         // Wrong flags should fail before the long work.
         let own = damaged.own(&damaged.members, request);
         if own.is_some() || request.name.is_some() && request.initial_advertise_peer_urls.is_some() {
-            bootstrap(request, own, "")?;
+            ending(request, own, "")?;
         }
         Ok(damaged)
     }
@@ -200,6 +210,20 @@ impl Work<'_> {
         (self.show)(doing, done, of);
         interrupted()
     }
+}
+
+/// The history that the note beside the log and the store name.
+fn history_of(stopped: &Stopped, surveys: &[Survey]) -> Result<History, Error> {
+    let wal_dir = format!("./{}", stopped.wal_dir);
+    let files = Files { disk: stopped.disk.clone(), wal_disk: stopped.wal_disk.clone(), wal_dir };
+    let row = surveys.iter().find_map(|survey| survey.commit.table(Bucket::Cluster).entries.get(history::KEY));
+    let stored: History = row.and_then(|row| str::from_utf8(row).ok()?.parse().ok()).unwrap_or_default();
+    let noted = files.history().unwrap_or_default();
+    if noted.is_unrelated(stored) {
+        let text = format!("the log has the history {noted}, and the store has {stored}: check --wal-dir");
+        return Err(Error::Unusable(text));
+    }
+    Ok(noted.or_later(stored))
 }
 
 /// The newest state that can be reached, with or without loss.
@@ -252,7 +276,13 @@ fn check_safety(report: &Report, damaged: &Damaged, request: &Request<'_>) -> Re
     let (has_all_entries, mut reasons) = (report.lost_entries.is_empty(), Vec::new());
     let was_auth_off = damaged.surveys.first().is_some_and(Survey::shows_auth_off)
         || has_all_entries && !report.damaged_tables.contains(&Bucket::Auth.name());
-    if !report.is_auth_enabled && !was_auth_off && !request.allow_auth_off {
+    let is_open = !report.is_auth_enabled && !request.allow_auth_off;
+    if is_open && report.decisions.is_root_lost {
+        reasons.push(
+            "the user root is lost, so nobody could manage the cluster: give a --backup or --archive-url that has it, \
+             or switch authentication off with --allow-auth-off, and start the member with --root-password-file",
+        );
+    } else if is_open && (!was_auth_off || report.has_diverged() && follow::shows_auth_on(&damaged.log)?) {
         reasons.push(
             "authentication would be off, although it may have been on: give a recent --backup or --archive-url, or \
              accept that with --allow-auth-off",
@@ -268,7 +298,7 @@ fn check_safety(report: &Report, damaged: &Damaged, request: &Request<'_>) -> Re
              have seen",
         );
     }
-    if reasons.is_empty() { Ok(()) } else { Err(Error::Refused(reasons.join("; and "))) }
+    if reasons.is_empty() { Ok(()) } else { Err(Error::Unusable(reasons.join("; and "))) }
 }
 
 /// Writes the store and the log of the new member.
@@ -283,7 +313,9 @@ fn write(
     let Work { report, show, unseen_revision: unseen, .. } = work;
     replay.apply(Vec::new())?;
     report.settle(&replay.applier.view())?;
-    (report.sources, report.is_auth_enabled) = (sources, replay.applier.auth().is_enabled());
+    report.decisions.settle(&replay.applier.view(), replay.applier.auth())?;
+    (report.sources, report.is_auth_enabled) =
+        (sources, replay.applier.auth().is_enabled() && !report.decisions.is_root_lost);
     check_safety(report, damaged, request)?;
     let members: Vec<Member> = replay.applier.membership().members().cloned().collect();
     if members.len() > 1 {
@@ -295,33 +327,31 @@ fn write(
         for (key, _) in &report.lost_keys {
             store.write().delete_range(key, b"");
         }
+        if report.decisions.is_root_lost {
+            forget_root(store)?;
+        }
         let known = damaged.surveys.iter().map(Survey::revision).fold(store.revision(), i64::max);
         let safe = unseen_revision(known, 0).max(*unseen);
         store.raise_revision(request.bump_revision.map_or(safe, |amount| known + amount))?;
         Ok::<_, Error>(alarms::disarm(store)?)
     })?;
+    report.removed_alarms = notes.len();
     report.notes.extend(notes);
-    report.new_revision = store.revision();
+    let revision = store.revision();
     let view = store.publish(store.consistent_index());
 
     // The ids depend on the state. So old members are rejected, and so are members that were salvaged differently.
     let own = damaged.own(&members, request).or(damaged.own(&damaged.members, request));
-    let new = bootstrap(request, own, &format!("/salvaged/{}/{:x}", report.new_revision, view.hash()?))?;
-    let start = boot::restored_at(new.members.len());
-    let rows = new.members.into_iter();
-    report.members =
-        rows.map(|m| Member { id: m.id, name: m.name, peer_urls: m.peer_urls, ..Member::default() }).collect();
-    report.cluster_id = new.cluster_id;
-    let rows = report.members.iter().map(|member| (member.id, member.to_json().into())).collect();
-    let (mut keep, of) = (NewCluster::new(0, (start.index, start.term), rows), view.size_bytes());
-    store::copy(&unfinished.disk()?, STORE, &view, &mut |bytes: u64| show("writing the store", bytes, of), &mut keep)?;
-    let metadata = wal::Metadata { member_id: new.local_id, cluster_id: new.cluster_id };
-    let hard_state = HardState { term: Some(start.term), vote: Some(0), commit: None };
-    Ok(unfinished.log_behind(start, metadata, hard_state)?.sync()?)
+    let ending = ending(request, own, &format!("/salvaged/{revision}/{:x}", view.hash()?))?;
+    let mut show = |bytes: u64| show("writing the store", bytes, view.size_bytes());
+    store::copy(&unfinished.disk()?, STORE, &view, &mut show, &mut ending.keep(0))?;
+    ending.write_log(unfinished)?;
+    (report.summary, report.members) = (ending.summary(report.revision, revision), ending.members);
+    Ok(())
 }
 
 /// The new cluster. Without flags, it has only the member `own`.
-fn bootstrap(request: &Request<'_>, own: Option<&Member>, state: &str) -> Result<Bootstrap, Error> {
+fn ending(request: &Request<'_>, own: Option<&Member>, state: &str) -> Result<Ending, Error> {
     let name = request.name.clone().or(own.filter(|own| own.is_started()).map(|own| own.name.clone()));
     let urls = request.initial_advertise_peer_urls.clone().or(own.map(|own| own.peer_urls.join(",")));
     let Some((name, urls)) = name.zip(urls) else {
@@ -330,7 +360,9 @@ fn bootstrap(request: &Request<'_>, own: Option<&Member>, state: &str) -> Result
     };
     let alone = Vec::from_iter(urls.split(',').map(|url| format!("{name}={url}"))).join(",");
     let token = format!("{}{state}", request.initial_cluster_token);
-    bootstrap_of(&name, &urls, request.initial_cluster.as_ref().unwrap_or(&alone), &token).map_err(Error::Refused)
+    bootstrap_of(&name, &urls, request.initial_cluster.as_ref().unwrap_or(&alone), &token)
+        .map(Ending::new)
+        .map_err(Error::Refused)
 }
 
 fn nothing_left(request: &Request<'_>) -> Error {
@@ -343,10 +375,10 @@ fn nothing_left(request: &Request<'_>) -> Error {
             log.unwrap_or_default()
         )
     } else {
-        "check --wal-dir, or use `snapshot restore` or `archive restore`".to_owned()
+        "check --wal-dir".to_owned()
     };
     let dir = request.data_dir.display();
-    Error::Refused(format!("neither keys nor entries of the log are readable in {dir}: {advice}"))
+    Error::Unusable(format!("neither keys nor entries of the log are readable in {dir}: {advice}"))
 }
 
 fn interrupted() -> Result<(), Error> {

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use lockstep_core::member::membership::Member;
+use lockstep_core::member::salvage::Decisions;
+use lockstep_core::member::summary::Summary;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{self, RangeOptions, Read};
 
@@ -12,10 +14,9 @@ use lockstep_core::mvcc::read::{self, RangeOptions, Read};
 pub(crate) struct Report {
     pub sources: Vec<&'static str>,
     pub corrected_bits: usize,
-    /// The revision of the salvaged state, and that of the new cluster.
+    /// The revision of the salvaged state.
     pub revision: i64,
-    pub new_revision: i64,
-    pub cluster_id: u64,
+    pub summary: Summary,
     pub members: Vec<Member>,
     pub is_auth_enabled: bool,
     /// The keys whose newest value is lost, with its revision. They are left out.
@@ -32,6 +33,14 @@ pub(crate) struct Report {
     pub doubtful_entries: Option<(u64, u64)>,
     /// Keys, each with etcd's `range_end`, that those entries may write, or that may have been deleted.
     pub doubtful_keys: BTreeSet<(Bytes, Bytes)>,
+    /// A source that was used, although nothing proves that it is of the same history.
+    pub unproven_copy: Option<&'static str>,
+    /// Whether the store's commit was found without its header.
+    pub is_searched: bool,
+    /// Whether rows of lost revisions were taken from the leaves of a lost branch.
+    pub has_unverified_rows: bool,
+    pub decisions: Decisions,
+    pub removed_alarms: usize,
     /// Rows of an older copy that the store may have compacted.
     pub(super) unconfirmed: Vec<(Bytes, i64)>,
     /// The keys that doubtful entries may put with `ignore_value`.
@@ -42,7 +51,7 @@ pub(crate) struct Report {
 impl Report {
     /// Whether the keys are exactly those that the member had.
     pub(crate) fn is_complete(&self) -> bool {
-        !self.has_diverged() && self.lost_keys.is_empty()
+        !self.has_diverged() && self.lost_keys.is_empty() && !self.is_searched
     }
 
     /// Whether the state may differ from the original one in more than lost values.
@@ -87,6 +96,7 @@ impl Report {
             }
         }
         self.revision = view.rev();
+        self.doubtful_up_to = self.doubtful_up_to.max(self.unproven_copy.map(|_| self.revision));
         Ok(())
     }
 }

@@ -16,6 +16,8 @@ pub(super) struct Survey {
     hashes: Vec<(Revision, u32)>,
     pub heads: Vec<Head>,
     pub holes: Vec<Hole<Revision>>,
+    /// The highest revision of the unverified rows in the holes, or 0.
+    pub last_loose: i64,
 }
 
 impl Survey {
@@ -38,7 +40,14 @@ impl Survey {
                 }
                 work.at("reading the store", hashes.len() as u64, commit.row_count())
             })?;
-            surveys.push(Survey { commit, hashes, heads, holes });
+            let mut last_loose = 0;
+            for hole in &holes {
+                commit.for_each_loose_row(*hole, |revision, _| {
+                    last_loose = revision.main;
+                    super::interrupted()
+                })?;
+            }
+            surveys.push(Survey { commit, hashes, heads, holes, last_loose });
         }
         Ok(surveys)
     }
@@ -69,10 +78,12 @@ impl Survey {
         self.revision() > 1 && (!self.lacks_end() || self.commit.compacted().is_some())
     }
 
-    /// Whether the table `auth` is readable, and has authentication off.
+    /// Whether the table `auth` is current and readable, and has authentication off.
     pub(super) fn shows_auth_off(&self) -> bool {
         let table = self.commit.table(Bucket::Auth);
-        table.holes.is_empty() && table.entries.get(b"authEnabled".as_slice()).is_none_or(|value| *value != [1])
+        !self.commit.is_searched
+            && table.holes.is_empty()
+            && table.entries.get(b"authEnabled".as_slice()).is_none_or(|value| *value != [1])
     }
 
     pub(super) fn hash_at(&self, revision: Revision) -> Option<u32> {
@@ -85,23 +96,29 @@ impl Survey {
         self.holes.get(at).is_some_and(|hole| hole.contains(&revision))
     }
 
-    /// Whether a state can be of the same history: its revision fits its index, and the rows that both have are equal.
-    pub(super) fn agrees_with(&self, other: &View) -> Result<bool, Error> {
-        let is_known = !self.lacks_end() && self.commit.compacted().is_some();
+    /// The highest revision of which both have a row, or 0. `None` if the state is of another history: its revision
+    /// does not fit its index, or a row differs.
+    pub(super) fn shared_with(&self, other: &View) -> Result<Option<i64>, Error> {
+        let is_known = !self.lacks_end() && self.commit.compacted().is_some() && !self.commit.is_searched;
+        let mut shared = 0;
         let (index, revision) = (other.consistent_index(), other.rev());
         let mut agrees = self.commit.index().is_none_or(|own| {
             (own > index || self.revision() <= revision) && (own < index || !is_known || self.revision() >= revision)
         });
         other.for_each_row(&other.survivors_of_compaction()?, |revision, row| {
-            agrees &= self.hash_at(revision).is_none_or(|hash| hash == hash_of(row));
+            if let Some(hash) = self.hash_at(revision) {
+                agrees &= hash == hash_of(row);
+                shared = revision.main;
+            }
             Ok(())
         })?;
-        Ok(agrees)
+        Ok(agrees.then_some(shared))
     }
 
     /// If all later rows are lost, the log's entries tell more than this commit.
     fn adds_to(&self, exact: &View) -> bool {
-        let has_later_row = self.hashes.last().is_some_and(|(revision, _)| revision.main > exact.rev());
+        let has_later_row = self.last_loose > exact.rev()
+            || self.hashes.last().is_some_and(|(revision, _)| revision.main > exact.rev());
         let has_later_hole = self.holes.iter().any(|hole| hole.up_to.is_none_or(|up_to| up_to.main > exact.rev()));
         let is_later = self.commit.index().map_or(has_later_row, |index| index > exact.consistent_index());
         is_later && (has_later_row || !has_later_hole)
