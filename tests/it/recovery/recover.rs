@@ -34,7 +34,7 @@ fn without_quorum() -> Cluster {
 }
 
 /// Gives this response to every request at `url` during `work`.
-fn answering<T>(url: &str, response: &str, work: impl FnOnce() -> T) -> T {
+pub(super) fn answering<T>(url: &str, response: &str, work: impl FnOnce() -> T) -> T {
     serving(url, |_| response.to_owned(), work)
 }
 
@@ -63,6 +63,14 @@ fn cut_off_page(cluster_id: &Value) -> String {
     let page = json!({ "cluster_id": cluster_id, "member_id": "0", "has_leader": false, "last_term": 1, "last_index": 1,
                        "revision": 1, "idle_ms": 0, "members": [member(0), member(1)] });
     format!("HTTP/1.0 200 OK\r\n\r\n{page}")
+}
+
+/// The response of a member that waits before its boot, and whose files do not tell its IDs.
+pub(super) fn waiting_page(kind: &str, last_index: u64) -> String {
+    let page = json!({ "cluster_id": "0", "member_id": "0", "has_leader": false, "last_term": 0, "revision": 0,
+                       "last_index": last_index, "idle_ms": 0, "members": [],
+                       "waiting": { "kind": kind, "reason": "a reason" } });
+    format!("HTTP/1.0 503 No\r\n\r\n{page}")
 }
 
 /// All files below a folder, by name.
@@ -317,6 +325,12 @@ fn only_silence_counts_as_death() {
     let (ctl, url) = (at(&cluster, 0), cluster.members[1].client_url());
     let foreign = json!({ "cluster_id": "7", "member_id": "8", "has_leader": true, "last_term": 9, "last_index": 99,
                           "revision": 9, "idle_ms": 0, "members": [] });
+    let own = http_get(&cluster.members[0].client_url(), "/lockstep/recovery").expect("a page").1;
+    let mut stranger: Value = serde_json::from_str(&own).expect("JSON");
+    let m1 = stranger["members"].as_array().and_then(|all| all.iter().find(|one| one["name"] == "m1")).expect("m1");
+    (stranger["member_id"], stranger["history"], stranger["last_index"]) =
+        (m1["id"].clone(), "9-9-0".into(), 99.into());
+    let stranger = format!("HTTP/1.0 200 OK\r\n\r\n{stranger}");
     // The response at the dead member's URL, further flags, the exit code, and what the command says.
     let cases = [
         ("", "", 0, "ends without an answer"),
@@ -330,11 +344,23 @@ fn only_silence_counts_as_death() {
         ("HTTP/1.0 500 No\r\n\r\n", "", 1, "--assume-dead"),
         ("HTTP/1.0 404 No\r\n\r\n", "--assume-dead m1", 0, "m1 counts as dead"),
         ("", "--assume-dead m0", 128, "none of the missing members: m1"),
+        (&waiting_page("log", 99), "", 1, "m1 may have acknowledged writes"),
+        (&waiting_page("store", 0), "", 1, "m1 may have acknowledged writes"),
+        (&waiting_page("log", 99), "--assume-dead m1", 0, "m1 is not used"),
+        (&waiting_page("old-copy", 1), "", 0, "m1 is not used"),
+        (&waiting_page("empty", 0), "", 0, "m1 is not used"),
+        (&stranger, "", 1, "m1 runs with another history"),
     ];
     for (response, flags, code, says) in cases {
         let ended = answering(&url, response, || ctl.run(&format!("cluster recover --dry-run {flags}")));
         assert!(ended.code == Some(code) && ended.stderr.contains(says), "{response}: {}", ended.stderr);
+        assert!(code != 1 || ended.stderr.ends_with("`lockstepctl doctor`\n"), "{}", ended.stderr);
     }
+    let both = answering(&url, &stranger, || Ctl::of(&cluster).run("cluster recover --yes"));
+    assert!(both.code == Some(1) && both.stderr.contains("different histories"), "{}", both.stderr);
+    let ended = answering(&url, &stranger, || ctl.run("cluster recover --yes --assume-dead m1"));
+    assert!(ended.stdout.contains("m0 is a cluster") && !ended.stdout.contains("m1 stops"), "{}", ended.stderr);
+    assert!(ended.stderr.contains(&format!("New revision: {}, raised", ctl.revision())), "{}", ended.stderr);
 }
 
 #[test]

@@ -9,11 +9,12 @@ use lockstep_core::member::archive::catalog::{self, Contents, Stretch, Target};
 use lockstep_core::member::archive::format::{Snapshot, Timeline};
 use lockstep_core::member::archive::replay::Base;
 use lockstep_core::member::moments::Moment;
+use lockstep_core::member::summary::Summary;
 use lockstep_core::ports::bucket::Error;
 use lockstep_host::archive::Archive;
 use lockstep_host::text::time;
 
-use super::probe::{PAUSE, Page, hex};
+use super::probe::{PAUSE, Page, hex, is_newer};
 use crate::Failure;
 use crate::commands::archive;
 use crate::commands::snapshot::failed;
@@ -49,8 +50,12 @@ pub(super) struct Position {
 }
 
 impl Position {
+    pub(super) fn last(&self) -> (u64, u64) {
+        (self.term, self.index)
+    }
+
     fn is_after(&self, survivor: &Page) -> bool {
-        if self.term == 0 { self.index > survivor.last_index } else { (self.term, self.index) > survivor.last() }
+        is_newer(self.last(), survivor.last())
     }
 }
 
@@ -146,7 +151,7 @@ impl Archived {
         to: Position,
         request: &Request,
         check_lost: CheckLost<'_>,
-    ) -> Result<Restored, Failure> {
+    ) -> Result<(Restored, Summary), Failure> {
         let (_signals, mut stages) = (Deferred::begin(), Stages::default());
         let plan = self.timeline(to).plan(&self.bucket, Target::Index(to.index)).map_err(unusable)?;
         let plan = plan.ok_or_else(|| unusable(format!("the archive lacks entry {}", to.index)))?;
@@ -236,5 +241,5 @@ fn intact<T>(read: Result<T, Error>, damage: &mut Vec<Error>) -> Result<Option<T
 }
 
 fn unusable(why: impl std::fmt::Display) -> Failure {
-    failed(format!("{why}. Without --archive-url, a survivor is used"))
+    super::refused(format!("{why}. Without --archive-url, a survivor is used"))
 }

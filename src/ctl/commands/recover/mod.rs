@@ -13,11 +13,13 @@ mod survey;
 use std::time::{Duration, Instant};
 
 use lockstep_core::member::archive::catalog;
+use lockstep_core::member::repair::with_doctor;
+use lockstep_core::member::summary::Summary;
 use lockstep_host::text::time;
 
 use self::archived::{Archived, Position};
 use self::probe::{Answer, PAGE, PAUSE, Page};
-use self::survey::Survey;
+use self::survey::{Survey, Waiter};
 use super::archive::{self, IDENTITY, INSTANCE};
 use super::confirm::{DRY_RUN, YES, confirm};
 use super::snapshot::{self, failed};
@@ -40,7 +42,7 @@ is restored to --data-dir instead, for which the flags are those of `archive res
 
 const FLAGS: &[Flag] = &[
     flag("archive-url", Kind::Text, "", "the cluster's archive, if it has one"),
-    flag("assume-dead", Kind::List, "", "names or IDs of stopped members at whose URLs something else answers"),
+    flag("assume-dead", Kind::List, "", "names or IDs of members to give up, although something answers for them"),
     IDENTITY,
     INSTANCE,
     snapshot::DATA_DIR,
@@ -80,6 +82,8 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     let archived = flags.changed("archive-url").then(read).transpose()?;
     show_plan(&survey, archived.as_ref());
     let better = archived.as_ref().and_then(|archived| Some((archived, archived.better?)));
+    let last = better.map_or(survey.best().last(), |(_, to)| to.last());
+    survey.check_waiting(last)?;
     let request = snapshot::member_request(flags, b"");
     if better.is_some() && !flags.bool("dry-run") {
         if !flags.changed("data-dir") {
@@ -97,18 +101,19 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     // Members can return while the operator thinks, and during a restore.
     let check_again = || {
         if archived.as_ref().map_or(Ok(false), Archived::has_grown)? {
-            return Err(failed("the archive still grows, so the silent members run and have a quorum"));
+            return Err(refused("the archive still grows, so the silent members run and have a quorum"));
         }
-        if take_survey()?.logs() != survey.logs() {
+        let again = take_survey()?;
+        if again.logs() != survey.logs() {
             return Err(failed("the survivors have changed since the plan was made: run the command again"));
         }
-        Ok(())
+        again.check_waiting(last)
     };
     check_again()?;
-    match better {
+    let summary = match better {
         Some((archived, to)) => {
             let check_lost = || check_again().map_err(|failure| failure.message.unwrap_or_default());
-            let Restored { index, revision, new_revision } = archived.restore(to, &request, &check_lost)?;
+            let (Restored { index, revision, new_revision }, summary) = archived.restore(to, &request, &check_lost)?;
             let dir = request.data_dir.display();
             let text =
                 format!("Restored the archive to {dir}, at revision {new_revision}. Start a member on this directory.");
@@ -122,13 +127,20 @@ fn run(context: &mut Context) -> Result<(), Failure> {
                     new_revision - revision
                 );
                 emit(text.as_bytes());
+                snapshot::show_summary(&summary);
                 return Ok(());
             }
+            summary
         }
         None => from_survivor(&settings, &survey, archived.as_ref().map_or(0, |one| one.known.moment.revision))?,
-    }
+    };
     emit(b"Move the old data directories of the other members aside, and add them with `member add`.\n");
+    snapshot::show_summary(&summary);
     Ok(())
+}
+
+fn refused(why: impl std::fmt::Display) -> Failure {
+    failed(with_doctor(why))
 }
 
 fn show_plan(survey: &Survey, archived: Option<&Archived>) {
@@ -137,14 +149,20 @@ fn show_plan(survey: &Survey, archived: Option<&Archived>) {
         let Page { last_index, last_term, revision, .. } = one;
         text += &format!("{}: log up to entry {last_index} of term {last_term}, revision {revision}\n", one.name());
     }
-    text.extend(survey.silent.iter().map(|name| format!("{name}: does not answer\n")));
+    text.extend(survey.waiting.iter().map(|Waiter { name, last, .. }| match last {
+        (_, 0) => format!("{name}: waits, and cannot tell the end of its log\n"),
+        (term, index) => format!("{name}: waits, with a log up to entry {index} of term {term}\n"),
+    }));
+    let silent = survey.silent.iter().filter(|name| survey.waiting.iter().all(|one| one.name != **name));
+    text.extend(silent.map(|name| format!("{name}: does not answer\n")));
     if let Some(archived) = archived {
         let Position { term, index, moment, .. } = better.unwrap_or(archived.known);
         let (revision, time) = (moment.revision, time::show(moment.unix_ms));
         text += &format!("archive: log up to entry {index} of term {term}, revision {revision}, of {time}\n");
         text.extend(archived.loss(best));
     }
-    text += &format!("{} has the newest log. ", better.map_or(best.name(), |_| "The archive"));
+    let usable = if survey.waiting.is_empty() { "" } else { " that can be used" };
+    text += &format!("{} has the newest log{usable}. ", better.map_or(best.name(), |_| "The archive"));
     text += match archived {
         Some(_) => "Writes are lost if only silent members have them, and they were not archived yet.\n",
         None => "Writes are lost if only silent members have them. An archive may have them: --archive-url.\n",
@@ -158,13 +176,13 @@ fn show_plan(survey: &Survey, archived: Option<&Archived>) {
     notes.for_each(|note| say_error(&format!("Warning: {note}")));
 }
 
-fn from_survivor(settings: &Settings, survey: &Survey, archived_revision: i64) -> Result<(), Failure> {
+fn from_survivor(settings: &Settings, survey: &Survey, archived_revision: i64) -> Result<Summary, Failure> {
     let (best, name) = (survey.best(), survey.best().name());
     let seen = survey.survivors.iter().map(|one| one.revision).fold(archived_revision, i64::max);
     let amount = catalog::unseen_revision(seen, best.idle_ms) - best.revision;
     let signals = Deferred::begin();
     order(settings, best, &format!("bump={amount}")).map_err(|unconfirmed| {
-        failed(match unconfirmed {
+        refused(match unconfirmed {
             Unconfirmed::NeedsRoot => format!(
                 "{name} refuses: that needs the user root, who cannot log in without a quorum, except by a \
                  certificate. Stop all members, and start it once with --force-new-cluster \
@@ -185,7 +203,9 @@ fn from_survivor(settings: &Settings, survey: &Survey, archived_revision: i64) -
     let revision = wait_for_restart(settings, best)?;
     emit(format!("{name} is a cluster of its own, at revision {revision}; all older ones are compacted.\n").as_bytes());
     report_leavers(settings, leavers);
-    Ok(())
+    let id = |hex: &str| u64::from_str_radix(hex, 16).unwrap_or_default();
+    let (cluster_id, members) = (id(&best.cluster_id), vec![(id(&best.member_id), name.to_owned())]);
+    Ok(Summary { cluster_id, members, revision, is_raised: true, stops_old_members: true })
 }
 
 /// Returns the member's new revision.
@@ -203,7 +223,7 @@ fn wait_for_restart(settings: &Settings, chosen: &Page) -> Result<i64, Failure> 
         std::thread::sleep(PAUSE);
     }
     let limit_s = RESTART_LIMIT.as_secs();
-    Err(failed(format!("{name} has not come back within {limit_s} s: see its log. Other survivors were told to stop")))
+    Err(refused(format!("{name} has not come back within {limit_s} s: see its log. Other survivors were told to stop")))
 }
 
 /// Tells members to stop. Returns for each whether it has confirmed that.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use lockstep_core::member::membership::history::History;
 use lockstep_host::client::{Retry, maintenance};
 use lockstep_host::golang::quote;
 use lockstep_host::net::dialer;
@@ -45,8 +46,19 @@ pub(crate) struct Page {
     pub is_leaving: bool,
     /// The variables of the member's archive. `None` if the member does not tell.
     pub archive: Option<BTreeMap<String, String>>,
+    history: Option<String>,
+    pub waiting: Option<Waiting>,
+    pub disk_free_bytes: Option<u64>,
+    pub max_learners: Option<u64>,
     #[serde(skip)]
     pub url: String,
+}
+
+/// Why a member has not booted. Its page then tells what its files still show, or zeros.
+#[derive(Deserialize)]
+pub(crate) struct Waiting {
+    pub kind: String,
+    pub reason: String,
 }
 
 #[derive(Deserialize)]
@@ -59,6 +71,8 @@ pub(crate) struct Member {
 
 pub(crate) enum Answer {
     Page(Page),
+    /// A member that waits for a repair or for its peers. It neither votes nor takes orders.
+    Waiting(Page),
     /// A member that has no page at this URL.
     Status {
         cluster_id: String,
@@ -93,25 +107,43 @@ impl Page {
         self.own().is_some_and(|member| member.is_learner)
     }
 
+    /// Whether the member has a log or a store, however damaged.
+    pub(crate) fn has_data(&self) -> bool {
+        self.waiting.as_ref().is_none_or(|waiting| waiting.kind != "empty")
+    }
+
+    pub(crate) fn history(&self) -> Option<History> {
+        self.history.as_ref()?.parse().ok()
+    }
+
+    /// Whether both have one cluster ID, but different histories. Their logs cannot be compared then.
+    pub(super) fn is_stranger_to(&self, other: &Page) -> bool {
+        self.cluster_id == other.cluster_id
+            && self.history().zip(other.history()).is_some_and(|(own, theirs)| own.differs(theirs))
+    }
+
     fn own(&self) -> Option<&Member> {
         self.members.iter().find(|member| member.id == self.member_id)
     }
 }
 
 impl Answer {
-    /// The IDs of the cluster and the member that have answered.
+    /// The IDs of the cluster and the member that have answered, if it has booted.
     pub(crate) fn ids(&self) -> Option<(&str, &str)> {
         match self {
             Answer::Page(Page { cluster_id, member_id, .. }) | Answer::Status { cluster_id, member_id } => {
                 Some((cluster_id, member_id))
             }
-            Answer::Silent(_) | Answer::Unclear(_) => None,
+            Answer::Waiting(_) | Answer::Silent(_) | Answer::Unclear(_) => None,
         }
     }
 
     pub(crate) fn describe(&self, url: &str) -> String {
         match self {
             Answer::Page(page) => format!("{url}: member {} of cluster {} answers", page.member_id, page.cluster_id),
+            Answer::Waiting(page) => {
+                format!("{url}: the member waits: {}", excerpt(page.waiting.as_ref().map_or("", |why| &why.reason)))
+            }
             Answer::Status { cluster_id, member_id } => format!(
                 "{url}: member {member_id} of cluster {cluster_id} answers, but has no {PAGE}, like an etcd, a proxy \
                  or a port only for gRPC"
@@ -142,9 +174,12 @@ pub(crate) async fn ask(settings: &Settings, url: &str) -> Answer {
         Err(why) if is_tls => of_tls(&why),
         Ok((0, _)) if is_tls => of_tls(closed),
         Err(_) | Ok((0, _)) => Answer::Silent(format!("{closed}, as at a proxy, or if only one side uses TLS")),
-        Ok((status @ 502..=504, _)) => Answer::Silent(format!("HTTP status {status}, as of a proxy without a server")),
-        Ok((status, body)) => match serde_json::from_str(&body) {
+        Ok((status, body)) => match serde_json::from_str::<Page>(&body) {
             Ok(page) if status == 200 => return Answer::Page(Page { url: url.to_owned(), ..page }),
+            Ok(page) if page.waiting.is_some() => return Answer::Waiting(Page { url: url.to_owned(), ..page }),
+            _ if (502..=504).contains(&status) => {
+                Answer::Silent(format!("HTTP status {status}, as of a proxy without a server"))
+            }
             _ => Answer::Unclear(format!("HTTP status {status} with {}, which is no page of a member", excerpt(&body))),
         },
     };
@@ -203,6 +238,11 @@ pub(crate) fn metrics(settings: &Settings, urls: &[String]) -> Vec<Option<String
     let pages = block_on(join_all(urls.iter().map(|url| request(settings, url, "GET", "/metrics"))));
     let is_of_member = |page: &String| page.contains("\nlockstep_") && page.contains("\netcd_server_id{");
     pages.into_iter().map(|answer| answer.ok().map(|(_, page)| page).filter(is_of_member)).collect()
+}
+
+/// Compares the ends of two logs of one history, each as term and index. A term of 0 is unknown.
+pub(super) fn is_newer(one: (u64, u64), other: (u64, u64)) -> bool {
+    if one.0 == 0 || other.0 == 0 { one.1 > other.1 } else { one > other }
 }
 
 pub(crate) fn hex(id: u64) -> String {

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
+use lockstep_core::member::repair::with_doctor;
 
-use super::probe::{self, Answer, Link, Member, Page};
+use super::probe::{self, Answer, Link, Member, Page, is_newer};
+use super::refused;
 use crate::client::{Settings, block_on};
-use crate::commands::snapshot::failed;
 use crate::progress::waiting;
 use crate::{Failure, code};
 
@@ -16,20 +17,33 @@ pub(super) struct Survey {
     pub survivors: Vec<Page>,
     /// The names of the other members.
     pub silent: Vec<String>,
+    /// Those of them that wait with a log or a store.
+    pub waiting: Vec<Waiter>,
     /// What was found in their place, if that is more than a refused connection.
     pub notes: Vec<String>,
+}
+
+/// A member that runs, but has not booted.
+pub(super) struct Waiter {
+    pub name: String,
+    /// The term and the index of the last entry that its files show; zeros if they show none.
+    pub last: (u64, u64),
+    found: String,
+    is_given_up: bool,
 }
 
 /// The answer at each URL, those of `--endpoints` first.
 struct Answers<'a> {
     settings: &'a Settings,
     all: Vec<(String, Answer)>,
+    /// The URLs of members that have another history than one that was asked before.
+    strangers: Vec<String>,
 }
 
 impl Survey {
-    /// `assumed_dead` names members whose unclear answers count as silence.
+    /// `assumed_dead` names members whose answers count as silence.
     pub(super) fn take(settings: &Settings, assumed_dead: &[String]) -> Result<Survey, Failure> {
-        let mut answers = Answers { settings, all: Vec::new() };
+        let mut answers = Answers { settings, all: Vec::new(), strangers: Vec::new() };
         answers.add(settings.endpoints.clone());
         let cluster_id = answers.cluster_id()?;
         // A survivor with a newer log may know further members.
@@ -37,15 +51,26 @@ impl Survey {
         answers.check_quorum(&cluster_id)?;
         let notes = answers.check_missing(&cluster_id, assumed_dead)?;
         let silent = answers.missing(&cluster_id).iter().map(|member| member.name.clone()).collect();
-        let mut by_name = BTreeMap::new();
-        for (_, answer) in answers.all {
+        let (waiting, mut by_name) = (answers.waiting(&cluster_id, assumed_dead), BTreeMap::new());
+        for (url, answer) in answers.all {
             if let Answer::Page(page) = answer
                 && page.cluster_id == cluster_id
+                && !answers.strangers.contains(&url)
             {
                 by_name.entry((page.name().to_owned(), page.member_id.clone())).or_insert(page);
             }
         }
-        Ok(Survey { survivors: by_name.into_values().collect(), silent, notes })
+        Ok(Survey { survivors: by_name.into_values().collect(), silent, waiting, notes })
+    }
+
+    /// Fails if a waiting member may have writes that the chosen log lacks. That log ends at `last`.
+    pub(super) fn check_waiting(&self, last: (u64, u64)) -> Result<(), Failure> {
+        let may_have_more = |one: &&Waiter| !one.is_given_up && (one.last.1 == 0 || is_newer(one.last, last));
+        let Some(Waiter { name, found, .. }) = self.waiting.iter().find(may_have_more) else { return Ok(()) };
+        Err(refused(format!(
+            "{name} may have acknowledged writes that the new cluster would lack ({found}). Nothing was changed. To \
+             give them up, stop that member, or name it in --assume-dead"
+        )))
     }
 
     pub(super) fn best(&self) -> &Page {
@@ -64,7 +89,12 @@ impl Answers<'_> {
         urls.retain(|url| self.all.iter().all(|(asked, _)| !self.is_same(asked, url)));
         let asking = join_all(urls.iter().map(|url| probe::ask(self.settings, url)));
         let answers = block_on(waiting("asking the members", asking));
-        self.all.extend(urls.iter().cloned().zip(answers));
+        for (url, answer) in urls.iter().zip(answers) {
+            if matches!(&answer, Answer::Page(page) if self.is_stranger(page)) {
+                self.strangers.push(url.clone());
+            }
+            self.all.push((url.clone(), answer));
+        }
         !urls.is_empty()
     }
 
@@ -77,7 +107,33 @@ impl Answers<'_> {
     }
 
     fn survivors(&self, cluster_id: &str) -> impl Iterator<Item = &Page> {
-        self.pages().filter(move |page| page.cluster_id == cluster_id)
+        self.pages().filter(move |page| page.cluster_id == cluster_id && !self.strangers.contains(&page.url))
+    }
+
+    fn is_stranger(&self, page: &Page) -> bool {
+        self.survivors(&page.cluster_id).any(|own| page.is_stranger_to(own))
+    }
+
+    /// The missing member that has this client URL.
+    fn owner(&self, cluster_id: &str, url: &str) -> Option<&Member> {
+        self.missing(cluster_id).into_iter().find(|member| member.client_urls.iter().any(|own| self.is_same(own, url)))
+    }
+
+    fn waiting(&self, cluster_id: &str, assumed_dead: &[String]) -> Vec<Waiter> {
+        let waiter = |(url, answer): &(String, Answer)| {
+            let Answer::Waiting(page) = answer else { return None };
+            // Damaged files may not tell their IDs.
+            let is_ours = [cluster_id, "0"].contains(&&*page.cluster_id) && !self.is_stranger(page);
+            let owner = self.missing(cluster_id).into_iter().find(|member| member.id == page.member_id);
+            let owner = owner.or_else(|| self.owner(cluster_id, url));
+            (is_ours && page.has_data()).then(|| Waiter {
+                name: owner.map_or(page.name(), |owner| &owner.name).to_owned(),
+                last: page.last(),
+                found: answer.describe(url),
+                is_given_up: owner.is_some_and(|owner| assumed_dead.iter().any(|name| is_called(owner, name))),
+            })
+        };
+        self.all.iter().filter_map(waiter).collect()
     }
 
     fn has_page(&self, cluster_id: &str, id: &str) -> bool {
@@ -97,17 +153,24 @@ impl Answers<'_> {
     fn cluster_id(&self) -> Result<String, Failure> {
         let Some(first) = self.pages().next() else {
             let advice = if self.all.iter().all(|(_, answer)| matches!(answer, Answer::Silent(_))) {
-                "no member of Lockstep answers. Check --endpoints, and start those members that still have their data; \
-                 if there are none, use `archive restore` or `snapshot restore`"
+                "no member of Lockstep answers. Check --endpoints, and start those members that still have their data"
+            } else if self.all.iter().any(|(_, answer)| matches!(answer, Answer::Waiting(_))) {
+                "no member at --endpoints has booted, and one that waits cannot become a cluster"
             } else {
                 "the answer at --endpoints is not understood, so the cluster may be healthy. This command needs the \
                  client URL of a member that runs Lockstep"
             };
             let found: Vec<String> = self.all.iter().map(|(url, answer)| answer.describe(url)).collect();
-            return Err(Failure::new(code::BAD_CONNECTION, format!("{advice}\n  {}", found.join("\n  "))));
+            return Err(Failure::new(code::BAD_CONNECTION, with_doctor(format!("{advice}\n  {}", found.join("\n  ")))));
         };
+        if let Some(other) = self.strangers.first() {
+            return Err(refused(format!(
+                "{} and {other} are members of different histories, as after a restore",
+                first.url
+            )));
+        }
         match self.pages().find(|page| page.cluster_id != first.cluster_id) {
-            Some(other) => Err(failed(format!("{} and {} are members of different clusters", first.url, other.url))),
+            Some(other) => Err(refused(format!("{} and {} are members of different clusters", first.url, other.url))),
             None => Ok(first.cluster_id.clone()),
         }
     }
@@ -120,7 +183,7 @@ impl Answers<'_> {
                     1 => "it is a cluster of its own, to which `member add` adds members",
                     _ => "for a dead member, use `member replace`. If members have died in the last seconds, try again",
                 };
-                return Err(failed(format!("{} has a leader, so the quorum is not lost; {advice}", page.name())));
+                return Err(refused(format!("{} has a leader, so the quorum is not lost; {advice}", page.name())));
             }
         }
         let voters = best(self.survivors(cluster_id)).members.iter().filter(|member| !member.is_learner);
@@ -128,7 +191,7 @@ impl Answers<'_> {
             (voters.clone().count(), voters.filter(|one| self.has_page(cluster_id, &one.id)).count());
         if 2 * reached > count {
             let text = format!("{reached} of {count} voters answer, which is a quorum; repair the links between them");
-            return Err(failed(text));
+            return Err(refused(text));
         }
         Ok(())
     }
@@ -136,7 +199,6 @@ impl Answers<'_> {
     /// Fails if a member may run, whose log could be the newest. Returns [`Survey::notes`].
     fn check_missing(&self, cluster_id: &str, assumed_dead: &[String]) -> Result<Vec<String>, Failure> {
         let (missing, mut notes) = (self.missing(cluster_id), Vec::new());
-        let is_called = |member: &Member, name: &str| member.name == name || member.id == name.trim_start_matches('0');
         if let Some(name) = assumed_dead.iter().find(|name| !missing.iter().any(|member| is_called(member, name))) {
             let names: Vec<&str> = missing.iter().map(|member| &*member.name).collect();
             let text = format!("--assume-dead: {name:?} is none of the missing members: {}", names.join(", "));
@@ -144,37 +206,51 @@ impl Answers<'_> {
         }
         for (url, answer) in &self.all {
             let found = answer.describe(url);
-            let owner = missing.iter().find(|member| member.client_urls.iter().any(|own| self.is_same(own, url)));
-            match (answer, owner) {
+            let is_given_up = |owner: &Member| assumed_dead.iter().any(|name| is_called(owner, name));
+            match (answer, self.owner(cluster_id, url)) {
+                (_, Some(owner)) if self.strangers.contains(url) && !is_given_up(owner) => {
+                    return Err(refused(format!(
+                        "{} runs with another history, as after a restore or a recovery, so there would be two \
+                         clusters. To leave it alone and go on, give --assume-dead={}",
+                        owner.name, owner.id
+                    )));
+                }
                 (Answer::Status { cluster_id: of, member_id }, _)
                     if of == cluster_id && !self.has_page(of, member_id) =>
                 {
-                    return Err(failed(format!(
+                    return Err(refused(format!(
                         "{found}. Its log may be the newest. Add its URL for HTTP to --endpoints, or stop it; or \
                          compare `endpoint status`, and recover by hand with --force-new-cluster"
                     )));
                 }
-                (Answer::Unclear(_), Some(owner)) if !assumed_dead.iter().any(|name| is_called(owner, name)) => {
-                    return Err(failed(format!(
+                (Answer::Unclear(_), Some(owner)) if !is_given_up(owner) => {
+                    return Err(refused(format!(
                         "{} may still run: {found}. If you have made sure that it is stopped, give --assume-dead={}",
                         owner.name, owner.id
                     )));
                 }
                 (Answer::Silent(why), _) if why.ends_with("connection refused") => {}
+                (Answer::Waiting(_), Some(owner)) => {
+                    notes.push(format!("{} is not used, and is not told to stop. {found}", owner.name))
+                }
                 (_, Some(owner)) => notes.push(format!("{} counts as dead. {found}", owner.name)),
                 (Answer::Silent(_) | Answer::Unclear(_), None) => notes.push(format!("not used: {found}")),
-                (Answer::Page(_) | Answer::Status { .. }, None) => {}
+                (Answer::Page(_) | Answer::Waiting(_) | Answer::Status { .. }, None) => {}
             }
         }
         let urls: Vec<String> = self.survivors(cluster_id).map(|page| page.url.clone()).collect();
         match missing.iter().find(|member| probe::lasting_link(self.settings, &urls, &member.id) >= Link::WasUp) {
-            Some(Member { name, client_urls, .. }) => Err(failed(format!(
+            Some(Member { name, client_urls, .. }) => Err(refused(format!(
                 "{name} still runs: a survivor is connected to it, though it does not answer at {client_urls:?}. Its \
                  log may be the newest. Add a URL that reaches it to --endpoints, or stop it"
             ))),
             None => Ok(notes),
         }
     }
+}
+
+fn is_called(member: &Member, name: &str) -> bool {
+    member.name == name || member.id == name.trim_start_matches('0')
 }
 
 fn best<'a>(survivors: impl Iterator<Item = &'a Page>) -> &'a Page {
