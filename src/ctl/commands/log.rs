@@ -74,7 +74,7 @@ pub fn dump_log(context: &mut Context) -> Result<(), Failure> {
         }
         true
     })
-    .map_err(failed)?;
+    .map_err(|error| failed(error.advised()))?;
     if !is_json {
         emit_live(format!("\nEntry types ({}) count is : {count}\n", kinds.join(",")).as_bytes());
     }

@@ -91,7 +91,7 @@ pub enum Error {
     Refused(String),
     #[error(transparent)]
     Directory(#[from] directory::Error),
-    #[error(transparent)]
+    #[error("{}", .0.advised())]
     Look(#[from] inspect::Error),
     #[error("entry {index} of the log {why}")]
     Entry { index: u64, why: Unsupported },

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use lockstep_core::member::boot;
+use lockstep_core::member::repair::with_doctor;
 use lockstep_core::mvcc::{self, Backend, Store};
 use lockstep_core::ports::disk::{Disk, DiskFile, Open};
 use lockstep_core::wal::{self, Recovered, Wal};
@@ -34,12 +35,24 @@ pub enum Error {
     Read(#[from] mvcc::read::Error),
 }
 
+impl Error {
+    /// The text for the operator. If it is about damage, it ends by naming `doctor`.
+    pub(crate) fn advised(&self) -> String {
+        match self {
+            Error::Refused(_)
+            | Error::Store(mvcc::OpenError::Bbolt { .. } | mvcc::OpenError::Newer { .. })
+            | Error::Boot(boot::Error::Restoring | boot::Error::Prepared) => self.to_string(),
+            _ => with_doctor(self),
+        }
+    }
+}
+
 /// The data directory of a stopped member. The member cannot be started while this value exists.
 #[derive(Debug)]
 pub struct Stopped {
-    pub(super) disk: Arc<dyn Disk>,
-    pub(super) wal_disk: Arc<dyn Disk>,
-    pub(super) wal_dir: String,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) wal_disk: Arc<dyn Disk>,
+    pub(crate) wal_dir: String,
     lock: Option<File>,
     _log_lock: Option<LogLock>,
 }

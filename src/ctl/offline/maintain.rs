@@ -18,7 +18,7 @@ use super::inspect::{self, Stopped, is_store, open_file};
 pub enum Error {
     #[error("{0}")]
     Refused(String),
-    #[error(transparent)]
+    #[error("{}", .0.advised())]
     Look(#[from] inspect::Error),
     #[error(transparent)]
     File(#[from] file::Error),
@@ -76,7 +76,7 @@ pub fn verify(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Verified, Error
     let looked = stopped.store()?;
     let (_, log) = stopped.log()?;
     stopped.check(&looked.store, &log)?;
-    looked.store.view().hash()?;
+    looked.store.view().hash().map_err(inspect::Error::from)?;
     Ok(Verified {
         member_id: log.metadata.member_id,
         cluster_id: log.metadata.cluster_id,

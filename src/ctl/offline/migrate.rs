@@ -74,7 +74,7 @@ pub enum Error {
     Refused(String),
     #[error("failed to transform keys: {0}")]
     Transform(String),
-    #[error(transparent)]
+    #[error("{}", .0.advised())]
     Look(#[from] inspect::Error),
     #[error(transparent)]
     Directory(#[from] super::directory::Error),
