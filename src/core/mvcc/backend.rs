@@ -692,7 +692,11 @@ fn open_file(
             copy: None,
             copy_error: None,
         }),
-        Err(redb::DatabaseError::Storage(redb::StorageError::Io(source))) => Err(io(source)),
+        // redb reports a corrupt magic number as an I/O error.
+        Err(redb::DatabaseError::Storage(redb::StorageError::Io(source))) => match source.to_string() {
+            detail if detail.starts_with("Not a redb") => Err(OpenError::Damaged { path: path.to_string(), detail }),
+            _ => Err(io(source)),
+        },
         Err(redb::DatabaseError::UpgradeRequired(found)) => {
             let detail = format!("redb file format {found}, which only older releases can read");
             Err(OpenError::NotAStore { path: path.to_string(), detail })
