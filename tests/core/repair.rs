@@ -376,8 +376,11 @@ fn applicant(id: u64) -> Applicant {
 #[test]
 fn a_cluster_is_founded_only_if_nobody_can_have_its_data() {
     let empty = |founds| Heard::Applicant(Presence { nonce: 0, founds });
-    let cluster =
-        |cluster_id, has_run| Heard::Cluster { cluster_id, members: vec![member(1, true), member(3, has_run)] };
+    let cluster = |cluster_id, has_run| Heard::Cluster {
+        cluster_id,
+        members: vec![member(1, true), member(3, has_run)],
+        history: Default::default(),
+    };
     for (founds, first, second, expected) in [
         (Some(7), empty(Some(7)), empty(Some(7)), "found"),
         (Some(7), Heard::Silent, empty(Some(7)), "wait"),
@@ -413,8 +416,17 @@ fn sponsored(applicant: &Applicant, connected: &[u64]) -> (Verdict, Membership) 
     apply(&mut membership, Change::Remove { id: 4 });
     loop {
         let local = Local { member_id: 1, cluster_id: 7 };
-        match (Sponsor { local, has_quorum: true, token: "t", membership: &membership, connected, max_learners: 1 })
-            .decide(applicant, 0)
+        match (Sponsor {
+            local,
+            has_quorum: true,
+            token: "t",
+            membership: &membership,
+            connected,
+            max_learners: 1,
+            unsound: &[],
+            store_bytes: 0,
+        })
+        .decide(applicant, 0)
         {
             Decision::Say(verdict) => return (verdict, membership),
             Decision::Change(change) => apply(&mut membership, change),

@@ -19,7 +19,7 @@ use lockstep_core::member::driver::{
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::hashes::CompactionHashes;
 use lockstep_core::member::jobs::v2_expiry::Expiry;
-use lockstep_core::member::membership::{Member, Membership, ids};
+use lockstep_core::member::membership::{Member, Membership, generation, ids};
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::{Fetch, Input, Persist, Proposal, ReadRequest, Standing, Status, Yielded};
 use lockstep_core::member::relay::Relay;
@@ -34,7 +34,7 @@ use lockstep_core::ports::dice::SeededDice;
 use lockstep_core::sometimes;
 use lockstep_core::tunable::Tunable;
 use lockstep_core::wal;
-use lockstep_proto::etcdserverpb::{AlarmMember, InternalRaftRequest, RequestHeader};
+use lockstep_proto::etcdserverpb::{AlarmMember, Attributes, InternalRaftRequest, RequestHeader};
 use lockstep_proto::raftpb;
 use prost::Message;
 
@@ -393,10 +393,14 @@ impl SimMember {
     }
 
     pub(crate) fn try_boot(&mut self) -> Result<Vec<Event>, boot::Error> {
+        self.boot_with(&self.setup.boot_config(self.id))
+    }
+
+    pub(crate) fn boot_with(&mut self, config: &boot::Config) -> Result<Vec<Event>, boot::Error> {
         assert!(self.process.is_none(), "member {} is running", self.id);
         let disk = Arc::new(self.disk.clone());
         let snapshots = Arc::new(Snapshots::new(disk.clone(), self.setup.store_options()));
-        let mut booted = boot::boot(disk.clone(), disk, &self.setup.boot_config(self.id))?;
+        let mut booted = boot::boot(disk.clone(), disk, config)?;
         assert_eq!(booted.member_id, self.id, "the disk is this member's");
         if let Some(bytes) = self.setup.log_slack_bytes {
             booted.consensus.set_log_slack_bytes(bytes);
@@ -523,6 +527,14 @@ impl SimMember {
 
     pub(crate) fn propose_as_member(&mut self, request: InternalRaftRequest, expires: Instant) -> Option<u64> {
         self.propose(InternalRaftRequest { header: Some(header(0, Identity::MEMBER)), ..request }, expires)
+    }
+
+    /// Proposes this member's history, with the name and the client URL of a machine.
+    pub(crate) fn publish(&mut self, machine: u64, expires: Instant) -> Option<u64> {
+        let (name, client_urls) = (format!("m{machine}"), vec![format!("http://m{machine}:2379")]);
+        let mut request = generation::publication(self.id, Attributes { name, client_urls }, false);
+        self.membership()?.sign(&mut request);
+        self.propose(request, expires)
     }
 
     /// Submits a membership change; the response is an [`Event::Reply`] with the returned id.

@@ -2,16 +2,18 @@
 //!
 //! A peer answers if it runs, is not paused, and the links in both directions are open. At boot the answers take no
 //! time. Nothing here is random.
+//!
+//! The claims of sender and receiver are compared for each message. All members have one history, so no [`Border`] may
+//! refuse one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_core::member::membership::Member;
-use lockstep_core::member::membership::generation::publication;
+use lockstep_core::member::membership::border::{Border, Claim};
 use lockstep_core::member::membership::guard::{
     ASK_TIMEOUT_MS, Answer, Effect, ForeignCluster, Guard, Input, Local, judge, took_part,
 };
 use lockstep_core::member::raft::Input as RaftInput;
-use lockstep_proto::etcdserverpb::Attributes;
 use lockstep_proto::raftpb::Message;
 
 use super::events::What;
@@ -33,6 +35,7 @@ pub(super) struct Guards {
 
 struct Guarded {
     guard: Guard,
+    border: Border,
     /// The request ids of the publications that this process has proposed; `None` once it has applied one.
     publications: Option<BTreeSet<u64>>,
     /// The peers that have taken this process for that of a new member.
@@ -89,18 +92,32 @@ impl Guards {
         let guard = Guard::new(local, &status, joins);
         site.machine(id).is_guarded = !guard.is_open();
         let (publications, ignored_ms) = (Some(BTreeSet::new()), Some(BTreeMap::new()));
-        self.of.insert(id, Guarded { guard, publications, vouching: BTreeSet::new(), ignored_ms });
+        let border = Border::new(site.files_of(id).history());
+        self.of.insert(id, Guarded { guard, border, publications, vouching: BTreeSet::new(), ignored_ms });
         site.after(0, id, site.boot_of(id) + 1, What::Guard(Step::Publish));
         Ok(true)
     }
 
     /// A message arrives at a running member.
     pub(super) fn receive(&mut self, site: &mut Site, id: u64, message: Box<Message>) -> Result<(), Stop> {
+        if self.claim(site, message.from(), id).is_some_and(|claim| self.refuses(site, id, message.from(), &claim)) {
+            return Ok(());
+        }
         if self.of.get(&id).is_some_and(|guarded| !guarded.guard.is_open()) {
             return self.guard_input(site, id, Input::Message(message));
         }
         deliver(site, id, message);
         Ok(())
+    }
+
+    /// Whether the member `id` takes a peer with this claim for a stranger. Only a wiped member can be one.
+    pub(super) fn refuses(&self, site: &mut Site, id: u64, peer: u64, theirs: &Claim) -> bool {
+        let Some(own) = self.claim(site, id, peer).filter(|own| own.is_stranger_to(theirs)) else { return false };
+        if !site.was_wiped(id) && !site.was_wiped(peer) {
+            let story = format!("member {id} with {own:?} refuses member {peer} with {theirs:?}");
+            site.note(Err(Failure { checker: "admission", place: "members of one history are strangers", story }));
+        }
+        true
     }
 
     pub(super) fn guard_step(&mut self, site: &mut Site, id: u64, step: Step) -> Result<(), Stop> {
@@ -130,11 +147,15 @@ impl Guards {
         self.guard_input(site, id, Input::Published)
     }
 
+    fn claim(&self, site: &Site, id: u64, peer: u64) -> Option<Claim> {
+        let member = &site.machines.get(&id)?.member;
+        Some(self.of.get(&id)?.border.claim(&member.status()?, member.membership()?, peer))
+    }
+
     fn publish(&mut self, site: &mut Site, id: u64) {
         let Some(publications) = self.of.get_mut(&id).and_then(|of| of.publications.as_mut()) else { return };
-        let attributes = Attributes { name: format!("m{id}"), client_urls: vec![format!("http://m{id}:2379")] };
         let expires = site.expires_at(id);
-        publications.extend(site.machine(id).member.propose(publication(id, attributes, false), expires));
+        publications.extend(site.machine(id).member.publish(id, expires));
         site.after(PUBLISH_AGAIN_US, id, site.boot_of(id), What::Guard(Step::Publish));
     }
 

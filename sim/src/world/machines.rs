@@ -7,8 +7,6 @@
 use bytes::Bytes;
 use lockstep_core::member::raft::{Input, Role, Yielded};
 use lockstep_core::member::relay::{Effect, Envelope};
-use lockstep_core::member::repair::Cause;
-use lockstep_core::member::repair::files::Damage;
 use lockstep_core::mvcc::read::{Read, Revision};
 use lockstep_core::mvcc::{Row, View};
 use lockstep_core::ports::clock::Instant;
@@ -398,8 +396,9 @@ impl World {
                 Event::Yielded(Yielded { to, reason }) => self.site.say(&format!("{id:x} yields to {to:x}: {reason}")),
                 Event::Died(reason) => {
                     let machine = self.site.machine(id);
-                    let part = machine.member.cause.and_then(Cause::part).filter(|_| machine.may_fail());
-                    if part.is_some_and(|part| self.note_damage(id, &Damage { part, reason: reason.clone() })) {
+                    let damage =
+                        machine.member.cause.and_then(|cause| cause.damage(&reason)).filter(|_| machine.may_fail());
+                    if damage.is_some_and(|damage| self.note_damage(id, &damage)) {
                         self.site.start_after(id, OPERATOR_US);
                     }
                     let machine = self.site.machine(id);

@@ -130,7 +130,8 @@ impl Asking {
             assert_eq!(step(now_ms, Input::Due), Action::Listen(vec![Vec::from_iter(noted.clone())]));
             let members = Vec::from_iter(self.memberships[0].members().cloned());
             let (cluster_id, is_heard) = (Setup::default().boot_config(1).cluster_id, random.permille(600));
-            let heard = Heard::Cluster { cluster_id: cluster_id + u64::from(!is_heard), members };
+            let heard =
+                Heard::Cluster { cluster_id: cluster_id + u64::from(!is_heard), members, history: Default::default() };
             unasked = noted.iter().cloned().chain(is_heard.then(|| url(4))).collect();
             if is_heard {
                 reached("new peer learnt");

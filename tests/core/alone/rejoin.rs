@@ -239,8 +239,10 @@ impl Rejoin {
         );
         let Some(own) = self.listed().filter(|own| own.id == id && !self.have_run.contains(&id)) else { return };
         assert!(own.is_learner && place.members.iter().any(|member| member.id == id));
-        let heard = Heard::Cluster { cluster_id: CLUSTER, members: place.members.clone() };
-        let is_old = |cluster_id, id| rejoin::is_superseded(cluster_id, &Member { id, ..own.clone() }, &heard);
+        let heard = Heard::Cluster { cluster_id: CLUSTER, members: place.members.clone(), history: Default::default() };
+        let is_old = |cluster_id, id| {
+            rejoin::is_superseded(cluster_id, Default::default(), &Member { id, ..own.clone() }, &heard)
+        };
         assert!(is_old(CLUSTER, self.machine) != self.is_lasting && !is_old(CLUSTER, id) && !is_old(8, self.machine));
         if random.permille(900) {
             self.members.publish(id, self.machine);
@@ -256,7 +258,7 @@ impl Rejoin {
     fn hear(&self, at: &str) -> Heard {
         let Some(peer) = self.peers.iter().find(|peer| url(peer.id) == at && peer.runs) else { return Heard::Silent };
         let members = peer.stale.as_ref().unwrap_or(&self.members.membership).members().cloned().collect();
-        Heard::Cluster { cluster_id: CLUSTER, members }
+        Heard::Cluster { cluster_id: CLUSTER, members, history: Default::default() }
     }
 
     /// What the server does for an applicant. The sponsor may fail before and after each change.
@@ -306,8 +308,16 @@ impl Rejoin {
         let (peer, listed, now) = (&self.peers[at], self.listed(), Instant(self.now_ms));
         let connected = &Vec::from_iter(listed.iter().filter(|_| self.seems_connected).map(|own| own.id));
         let (local, membership) = (Local { member_id: peer.id, cluster_id: CLUSTER }, &self.members.membership);
-        let sponsor =
-            Sponsor { local, has_quorum: self.has_quorum, token: "t", membership, connected, max_learners: 1 };
+        let sponsor = Sponsor {
+            local,
+            has_quorum: self.has_quorum,
+            token: "t",
+            membership,
+            connected,
+            max_learners: 1,
+            unsound: &[],
+            store_bytes: 0,
+        };
         let decide = |applicant: &Applicant| peer.helper.sponsor(now, &sponsor, applicant, self.now_ms + self.nonces);
         let kind = |applicant: &Applicant| match decide(applicant) {
             Decision::Say(Verdict::Wait(_)) => "wait",
@@ -360,7 +370,7 @@ fn survey(random: &mut Random) {
     let (mut setup, is_called) = (setup(3, empty_files(), 1), random.permille(200));
     setup.others.truncate(if is_called { 0 } else { random.below(3) as usize });
     let (mut patient, mut now) = (setup.empty(Some(CLUSTER), None), Instant(5_000));
-    is_called.then(|| patient.called_by(&url(1)));
+    is_called.then(|| patient.called_by(CLUSTER, &url(1)));
     let lists = loop {
         match patient.step(now, Input::Due) {
             Action::Listen(lists) => break lists,
@@ -387,12 +397,13 @@ fn survey(random: &mut Random) {
         }),
         "silent" => Heard::Silent,
         _ => Heard::Cluster {
+            history: Default::default(),
             cluster_id: CLUSTER + u64::from(*kind == "foreign"),
             members: vec![own(*kind != "unstarted"), Member { id: 1, peer_urls: vec![url(1)], ..Member::default() }],
         },
     });
     let has = |some: &[&str]| kinds.iter().any(|kind| some.contains(kind));
-    match patient.step(now, Input::Heard(heard.collect())) {
+    match patient.step(Instant(now.0 + 500), Input::Heard(heard.collect())) {
         Action::End(Ok(Outcome::Bootstrap)) if kinds.iter().all(|kind| *kind == "new") => reached("bootstrap"),
         action if has(&["foreign"]) == has(&["unstarted", "started"]) => {
             assert!(

@@ -1,8 +1,10 @@
 //! A running member answers a damaged one: collects the facts for the core's [`Helper`].
 
+use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::{Member, reconfigure};
 use lockstep_core::member::repair::helper::{Declined, Help, Helper, later};
 use lockstep_core::member::repair::patient::Input;
+use lockstep_core::member::repair::precheck::Condition;
 use lockstep_core::member::repair::rejoin::{self, Applicant, Decision, Heard, Sponsor, Verdict};
 use lockstep_core::member::repair::{rows, store};
 use lockstep_core::mvcc::read::Revision;
@@ -57,6 +59,10 @@ impl World {
     }
 
     pub(super) fn give_store(&mut self, peer: u64, id: u64, life: u64, question: &store::Question) -> Reply<()> {
+        let claim = Claim::of_note(self.site.files_of(id).history());
+        if self.guards.refuses(&mut self.site, peer, id, &claim) {
+            return Err(later("it belongs to another history"));
+        }
         let (helper, now) = self.helper(peer, Help::Store)?;
         let (member, to) = (&self.site.machines[&peer].member, self.recipient(helper, peer, id)?);
         let (view, status) = member.view().zip(member.status()).expect("it runs");
@@ -98,7 +104,7 @@ impl World {
             Err(why) => Verdict::Wait(why.to_string()),
         };
         let Hearing { member, applicant, .. } = hearing;
-        if verdict == Verdict::PutAside {
+        if matches!(verdict, Verdict::PutAside | Verdict::Redundant { .. }) {
             self.site.tell(member, Fact::Repair(RepairFact::Dismissed { has_quorum: is_ok }));
         }
         self.tell_patient(member, applicant.nonce, self.site.knobs.delay_us, News::Input(Input::Verdict(verdict)));
@@ -142,7 +148,18 @@ impl World {
         applicant.check_presence(&heard).map_err(later)?;
         let (local, connected) = (site.local(id), &site.connected(id));
         let membership = site.machines[&id].member.membership().expect("it runs");
-        let sponsor = Sponsor { local, has_quorum, token: "", membership, connected, max_learners: MOST_MEMBERS };
+        let view = site.machines[&id].member.view().expect("it runs");
+        let damaged = (view.known_damage() > 0).then_some((id, Condition::Damaged));
+        let sponsor = Sponsor {
+            local,
+            has_quorum,
+            token: "",
+            membership,
+            connected,
+            max_learners: MOST_MEMBERS,
+            unsound: damaged.as_slice(),
+            store_bytes: view.packed_size_bytes(),
+        };
         Ok(helper.sponsor(now, &sponsor, applicant, site.now_us / 1_000_000))
     }
 

@@ -137,7 +137,7 @@ impl Site {
         machine.extra_fsync_us > 0 || self.stalls.affects(id) || !machine.clock.is_steady(self.now_us)
     }
 
-    fn files_of(&self, id: u64) -> Files {
+    pub(super) fn files_of(&self, id: u64) -> Files {
         let disk = Arc::new(self.machines[&id].member.disk().clone());
         Files { disk: disk.clone(), wal_disk: disk, wal_dir: WAL_DIR.to_owned() }
     }

@@ -50,7 +50,11 @@ impl World {
             return false;
         }
         if let Some(damage) = files.damage() {
-            if self.begin_repair(id, damage.part, Symptom::Noted, &damage.reason) {
+            if self.begin_repair(id, damage.part, Symptom::of_note(&damage), &damage.reason) {
+                return false;
+            }
+            if damage.forbids_boot() {
+                self.patient_ends(id, &damage.reason);
                 return false;
             }
             let _ = files.forget_damage();
@@ -208,12 +212,13 @@ impl World {
                 replaced.retain(|path| path == STORE_PATH && machine.stored > 0);
                 files.forget_damage().inspect(|()| machine.harm.store &= machine.damaged > 0)
             }
-            Outcome::PutAside => {
+            Outcome::PutAside | Outcome::Discard => {
                 self.site.say(&format!("{id:x} puts its files aside"));
                 self.repairs.dismissed.insert(id);
                 self.plan_cut(id);
                 replaced.retain(|path| path == STORE_PATH || path.starts_with(WAL_DIR) && path.ends_with(".seg"));
-                files.put_aside()
+                replaced.retain(|_| outcome == Outcome::PutAside || !disk.is_limited());
+                if outcome == Outcome::PutAside { files.put_aside() } else { files.discard() }
             }
         };
         if let Err(error) = done {
@@ -272,7 +277,10 @@ impl World {
     /// A supervisor starts the process again, unless its member has been removed.
     fn patient_ends(&mut self, id: u64, reason: &str) {
         self.site.say(&format!("{id:x} is not repaired: {reason}"));
-        let _ = self.site.files_of(id).forget_damage();
+        let files = self.site.files_of(id);
+        if !files.damage().is_some_and(|damage| damage.forbids_boot()) {
+            let _ = files.forget_damage();
+        }
         let machine = self.site.machine(id);
         machine.patient = None;
         if machine.member.disk().crashed() {
@@ -297,8 +305,13 @@ impl Site {
             if let Some(patient) = &self.machines[&peer].patient {
                 return Some(Heard::Applicant(patient.presence()));
             }
-            if let Answer::Cluster { cluster_id, members } = guard::answer_of(self, peer, by) {
-                return Some(Heard::Cluster { cluster_id, members });
+            let history = self.machines[&peer].member.membership().map(|it| it.history()).unwrap_or_default();
+            match guard::answer_of(self, peer, by) {
+                Answer::Cluster { cluster_id, members } => {
+                    return Some(Heard::Cluster { cluster_id, members, history });
+                }
+                Answer::NoMembers => return Some(Heard::Newcomer),
+                Answer::Silent => {}
             }
         }
         Some(Heard::Silent)

@@ -1,6 +1,7 @@
 //! What a running member does for its repair: carries out the actions of the core's [`Rounds`].
 
 use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::history::History;
 use lockstep_core::member::repair::Part;
 use lockstep_core::member::repair::files::{Damage, Peers};
 use lockstep_core::member::repair::helper::{Help, Helper};
@@ -23,7 +24,7 @@ const UNASKED: &str = "the rows of a connected peer are not fetched";
 #[derive(Default)]
 pub(super) struct Keeper {
     rounds: Rounds,
-    noted: Option<Peers>,
+    noted: Option<(History, Peers)>,
     /// The peers that have answered in this round with an intact store; `None` if rows would suffice.
     intact: Option<Vec<u64>>,
     /// The peers that were connected at the last round, and those that may still supply a `wanted` row.
@@ -58,7 +59,7 @@ impl World {
         let Some(view) = self.site.machines[&id].member.view().filter(|_| !self.site.keepers_rest()) else { return };
         match chore {
             Chore::Upkeep => {
-                self.note_peers(id);
+                self.keep_notes(id);
                 self.seek_promotion(id);
                 self.inspect_store(id, &view);
                 self.judge_handover(id, &view);
@@ -117,11 +118,13 @@ impl World {
         self.repairs.keepers.get_mut(&id).expect("the member has booted")
     }
 
-    fn note_peers(&mut self, id: u64) {
+    fn keep_notes(&mut self, id: u64) {
         let membership = self.site.machines[&id].member.membership().filter(|it| it.member(id).is_some());
-        let peers = membership.map(|membership| Peers::of(id, self.site.local(id).cluster_id, membership));
-        if let Some(peers) = peers.filter(|peers| self.repairs.keepers[&id].noted.as_ref() != Some(peers)) {
-            self.keeper(id).noted = self.site.files_of(id).set_peers(&peers).ok().map(|()| peers);
+        let notes = membership.map(|it| (it.history(), Peers::of(id, self.site.local(id).cluster_id, it)));
+        if let Some((history, peers)) = notes.filter(|notes| self.repairs.keepers[&id].noted.as_ref() != Some(notes)) {
+            let files = self.site.files_of(id);
+            let written = files.set_history(history).and_then(|()| files.set_peers(&peers));
+            self.keeper(id).noted = written.ok().map(|()| (history, peers));
         }
     }
 
