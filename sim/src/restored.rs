@@ -90,11 +90,15 @@ fn save(cluster: &mut QuietCluster, puts: u64, requests: &mut BTreeSet<u64>) -> 
 
 /// The disk on which the restored initial member `id` starts for the first time.
 pub fn disk(setup: &Setup, id: u64, database: &[u8]) -> MemDisk {
-    let boot::Config { cluster_id, initial_members, wal, .. } = setup.boot_config(id);
+    disk_of(setup.boot_config(id), database)
+}
+
+pub(crate) fn disk_of(config: boot::Config, database: &[u8]) -> MemDisk {
+    let boot::Config { member_id, cluster_id, initial_members, wal, .. } = config;
     let begins = boot::restored_at(initial_members.len());
     let built = MemDisk::new();
     let disk: Arc<dyn Disk> = Arc::new(built.clone());
-    let metadata = Metadata { member_id: id, cluster_id };
+    let metadata = Metadata { member_id, cluster_id };
     let state = HardState { term: Some(begins.term), vote: Some(0), commit: Some(begins.index) };
     let mut log = Wal::create(disk.clone(), WAL_DIR, metadata, wal).expect("an empty disk takes a log");
     log.append_snapshot(begins).and_then(|()| log.append(Some(&state), &[])).expect("it has room");

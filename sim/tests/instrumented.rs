@@ -86,7 +86,7 @@ fn episodes_find_what_real_clients_have_met() {
 #[test]
 fn the_record_of_an_episode_has_its_trace() {
     let Some(sim) = Sim::find() else { return };
-    for subject in ["failover", "relays", "repair", "rejoin", "limits", "archive"] {
+    for subject in ["failover", "relays", "repair", "rejoin", "limits", "archive", "operators"] {
         let (_, run) = sim.run(&format!("run --seed 3 --episode {subject} --record file"));
         let trace = run.lines().find(|line| line.starts_with("trace")).unwrap();
         sim.prints("replay file", |line| line == trace);

@@ -15,7 +15,7 @@ use lockstep_sim::{check, fault, marks};
 
 /// Names that a description may always use. `process` and `panic` are no checkers: the simulator itself reports
 /// these failures.
-const BESIDE_THE_CHECKERS: &[&str] = &["process", "panic", "linearizability", "expect"];
+const BESIDE_THE_CHECKERS: &[&str] = &["process", "panic", "linearizability", "expect", "operators"];
 
 #[test]
 fn labels_refer_to_existing_checkers_faults_and_knobs() {

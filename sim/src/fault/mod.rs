@@ -58,6 +58,7 @@ pub mod left_out;
 pub mod links;
 pub mod message_loss;
 pub mod misdirect;
+pub(crate) mod operator;
 pub mod partition;
 pub mod pause;
 pub mod read_error;
@@ -165,8 +166,8 @@ pub struct Kind {
     pub parse: fn(&mut Words) -> Result<Box<dyn Fault>, String>,
 }
 
-/// Further kinds of fault, which no seed draws.
-pub const WRITTEN: &[Kind] = &[bandwidth::KIND, cut_clients::KIND, knob::KIND];
+/// Further kinds of fault, which no long run draws.
+pub const WRITTEN: &[Kind] = &[bandwidth::KIND, cut_clients::KIND, knob::KIND, operator::KIND];
 
 /// The kinds of fault, in the order in which reports and error messages list them.
 pub const KINDS: &[Kind] = &[

@@ -2,6 +2,7 @@
 
 use super::bucket::Trouble;
 use super::change::Change;
+use super::operator::Act;
 use crate::disk::Loss;
 use crate::knobs::Knobs;
 use crate::machine::{Files, Machine};
@@ -46,5 +47,6 @@ pub trait Target {
 
     // The operator.
     fn change_membership(&mut self, by: u64, change: Change);
+    fn operate(&mut self, act: &Act) -> Result<(), String>;
     fn force_new_cluster(&mut self, id: u64) -> Result<(), String>;
 }

@@ -22,11 +22,12 @@ use super::pool::each_in_order;
 use super::progress_bar::Progress;
 use super::shrink::{Small, smaller};
 use super::{CommandError, Console, Outcome, save};
+use crate::fault::operator;
 use crate::knobs::{Knobs, Profile};
 use crate::report::Verdict;
 use crate::scenario::{Scenario, What};
 use crate::words::print_time;
-use crate::world::Options;
+use crate::world::{OPERATORS, Options};
 
 /// If at most this many kinds of fault trigger a mutant, all of them are enabled in every seed. If there are more,
 /// each seed enables only the kinds of fault that it draws.
@@ -254,7 +255,10 @@ pub(super) fn scripted(mutation: Mutant, seed: u64, without: &[&str]) -> Option<
 
 /// The knobs of the cluster in which this seed tests the mutant.
 fn guided_knobs(until_ms: u64, mutation: Mutant, seed: u64) -> Knobs {
-    let mut knobs = Knobs::draw(seed, mutation.members(), super::options::whole_ms(until_ms), Profile::Swarm);
+    let mut knobs = match mutation.trigger() == [operator::KIND.name] {
+        true => OPERATORS.draw(seed, mutation.members()),
+        false => Knobs::draw(seed, mutation.members(), super::options::whole_ms(until_ms), Profile::Swarm),
+    };
     knobs.named_checkers_only = 1;
     if !mutation.trigger().is_empty() {
         // Here the cluster must not start from restored data. Such a start resembles a restart of all members, and

@@ -109,7 +109,7 @@ impl Tally {
             wall.as_secs_f64(),
         )?;
         writeln!(out, "faults      percentage of seeds in which each kind struck:")?;
-        let kinds: Vec<&fault::Kind> = fault::drawable_kinds().collect();
+        let kinds: Vec<&fault::Kind> = fault::drawable_kinds().chain([&fault::operator::KIND]).collect();
         for kinds in kinds.chunks(4) {
             let cells: Vec<String> = kinds
                 .iter()

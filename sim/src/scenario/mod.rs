@@ -107,6 +107,10 @@ impl What {
             What::Client { .. } => None,
         }
     }
+
+    fn is_operator(&self) -> bool {
+        matches!(self, What::Fault(fault) if fault.kind() == fault::operator::KIND.name)
+    }
 }
 
 impl Scenario {
@@ -180,6 +184,11 @@ impl Scenario {
     fn complete(&mut self) -> Result<(), String> {
         self.knobs.check()?;
         self.check_member_knobs()?;
+        if has_operator(&self.knobs, &self.events)
+            && let Some(Event { what, .. }) = self.events.iter().find(|event| !event.what.is_operator())
+        {
+            return Err(format!("`{what}` cannot be in a run with an operator, which has only `operator` lines"));
+        }
         let (end_us, has_load) = (self.knobs.safety_ms * 1_000, self.has_load());
         let is_late = |event: &&Event| match event.what.step() {
             Some(_) => event.at_us > end_us,
@@ -282,6 +291,11 @@ impl fmt::Display for What {
 /// Parses the line of a fault, without the time at its beginning. The fault may name members from 1 to `machines`.
 pub fn parse_fault(line: &str, machines: u64) -> Result<Rc<dyn Fault>, String> {
     Grammar { machines, clients: 0, own: Kinds::default() }.fault(line)
+}
+
+/// Whether this is a run of the fleet.
+pub(crate) fn has_operator(knobs: &Knobs, events: &[Event]) -> bool {
+    knobs.faults.contains(fault::operator::KIND.name) || events.iter().any(|event| event.what.is_operator())
 }
 
 /// The state of the parser.

@@ -286,11 +286,31 @@ pub(crate) const SUBJECTS: &[Subject] = &[
         quiet_ms: 5_000,
         knobs: &[("think_most_ms", &[100, 200]), ("call_late_most_ms", &[0, 100, 400])],
     },
+    OPERATORS,
 ];
+
+/// Runs of the [fleet](super::fleet), which has plots of its own. They take the seeds that end in 0.
+pub(crate) const OPERATORS: Subject = Subject {
+    name: "operators",
+    weight: 0,
+    faults: &["operator"],
+    work: "registers",
+    quiet_ms: 0,
+    knobs: &[
+        ("auto_rejoin", &[0, 1, 1, 1]),
+        ("strict_reconfig", &[0, 1]),
+        ("spares", &[2]),
+        ("request_timeout_ms", &[2_000]),
+        ("segment_bytes", &[4_096, 16_384]),
+    ],
+};
 
 impl Subject {
     /// `None` if this seed is a long run.
     pub(crate) fn of(seed: u64) -> Option<&'static Subject> {
+        if seed.is_multiple_of(SEEDS_A_LONG_RUN) {
+            return Some(&OPERATORS);
+        }
         let tickets = Vec::from_iter(SUBJECTS.iter().flat_map(|subject| std::iter::repeat_n(subject, subject.weight)));
         (seed % SEEDS_A_LONG_RUN != 1).then(|| *Random::new(!seed, Purpose::Schedule).pick(&tickets))
     }

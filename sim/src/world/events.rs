@@ -122,6 +122,7 @@ pub(super) enum What {
     BucketArrival(Box<archive::Arrival>),
     ShowBucket,
     OperatorPoll,
+    FleetRound,
     Flood {
         round: u64,
     },

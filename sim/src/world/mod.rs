@@ -19,6 +19,8 @@
 //! Random decisions are made in [`Choices`], by the fault kinds and by the workloads. They are recorded as the
 //! lines of a [`Scenario`]; a run from a scenario is determined by its text. What members and clients do is shown
 //! to all checkers, as a [`Seen`].
+//!
+//! In a run with the fault `operator`, the [`fleet`] takes the place of members, clients, phases and checkers.
 
 mod archive;
 mod audit;
@@ -29,6 +31,7 @@ mod drawing;
 mod drill;
 mod episode;
 mod events;
+mod fleet;
 mod flood;
 mod guard;
 mod health;
@@ -63,8 +66,9 @@ use lockstep_core::{Mutant, marks, tunable};
 use self::archive::Archives;
 use self::clients::Clients;
 use self::cluster::Cluster;
-pub(crate) use self::episode::{SUBJECTS, Subject};
+pub(crate) use self::episode::{OPERATORS, SUBJECTS, Subject};
 use self::events::{Happening, What};
+use self::fleet::Fleet;
 use self::guard::Guards;
 use self::health::Monitor;
 use self::jobs::Jobs;
@@ -83,7 +87,7 @@ use crate::check::{self, Checker, Seen};
 use crate::choices::{Choices, ElectionDice, Point};
 use crate::director::{self, Director};
 use crate::facts::Fact;
-use crate::fault::wipe;
+use crate::fault::{self, wipe};
 use crate::knobs::Knobs;
 pub use crate::machine::{Machine, PowerCut};
 use crate::network::Network;
@@ -155,6 +159,7 @@ pub struct World {
     jobs: Jobs,
     archives: Archives,
     repairs: Repairs,
+    fleet: Option<Fleet>,
     /// The newest revision that was shown to the checkers.
     made: i64,
     schedule: FaultSchedule,
@@ -173,7 +178,13 @@ impl World {
     }
 
     pub fn with_plugins(script: Script, options: Options, plugins: Plugins) -> World {
+        let mut acts = Vec::new();
         let (seed, knobs, scenario) = match script {
+            Script::Seed { seed, mut knobs } if knobs.faults.contains(fault::operator::KIND.name) => {
+                acts = fleet::plots::draw(seed, &mut knobs);
+                acts.retain(|_| !options.without.contains(fault::operator::KIND.name));
+                (Some(seed), knobs, None)
+            }
             Script::Seed { seed, mut knobs } => {
                 // The other clients keep asking members that have no leader.
                 knobs.set_go_clients((1..=knobs.clients).step_by(2));
@@ -198,7 +209,7 @@ impl World {
         let machines = (1..=knobs.machines()).map(machine).collect();
         let (mutation, expect, head, lines) = match scenario {
             Some(s) => (s.mutant(), s.expect, s.head, s.events),
-            None => (knobs.mutant(), Expect::Pass, Vec::new(), Vec::new()),
+            None => (knobs.mutant(), Expect::Pass, Vec::new(), acts),
         };
         let mutation = mutation.or(options.mutation.map(Mutant::of));
         // The marks and the mutation are thread-local. Marks of an earlier run on this thread are dropped.
@@ -258,6 +269,7 @@ impl World {
             jobs: Jobs::default(),
             archives: Archives::default(),
             repairs: Repairs::default(),
+            fleet: scenario::has_operator(&site.knobs, &lines).then(|| Fleet::new(&site)),
             made: 1,
             schedule: FaultSchedule::new(seed),
             traps: Traps::default(),
@@ -295,6 +307,9 @@ impl World {
         let member = happening.member;
         self.guarded(|world| {
             world.happen(happening)?;
+            if world.fleet.is_some() {
+                return Ok(());
+            }
             for (id, event) in std::mem::take(&mut world.site.unhandled) {
                 world.happened(id, vec![event])?;
             }
@@ -370,6 +385,20 @@ impl World {
     }
 
     fn begin(&mut self, lines: Vec<scenario::Event>) {
+        match self.fleet {
+            Some(_) => self.site.after(0, 0, 0, What::FleetRound),
+            None => self.begin_cluster(),
+        }
+        for line in lines {
+            let what = match line.what {
+                scenario::What::Client { client, member, operation } => What::Play { client, member, operation },
+                scenario::What::Fault(fault) => What::Strike(fault),
+            };
+            self.site.script(line.at_us, what);
+        }
+    }
+
+    fn begin_cluster(&mut self) {
         if self.site.knobs.restored_puts > 0 {
             self.guarded(|world| restored::restore(&mut world.site));
         }
@@ -396,13 +425,6 @@ impl World {
             }
             self.plan_faults(seed);
         }
-        for line in lines {
-            let what = match line.what {
-                scenario::What::Client { client, member, operation } => What::Play { client, member, operation },
-                scenario::What::Fault(fault) => What::Strike(fault),
-            };
-            self.site.script(line.at_us, what);
-        }
     }
 
     fn happen(&mut self, happening: Happening) -> Result<(), Failure> {
@@ -426,6 +448,7 @@ impl World {
             What::BucketArrival(arrival) => self.archives.bucket_arrival(site, *arrival)?,
             What::ShowBucket => self.archives.show_bucket(site)?,
             What::OperatorPoll => operator::operator_poll(site)?,
+            What::FleetRound => self.fleet.as_mut().expect("it has rounds").round(site)?,
             What::Flood { round } => flood::flood(site, round),
             What::Replace(work) => self.replace(work),
             What::Repair(step) => self.repair_step(step)?,
@@ -461,6 +484,9 @@ impl World {
     }
 
     fn check_the_end(&mut self) -> Result<(), Failure> {
+        if let Some(fleet) = &mut self.fleet {
+            return fleet.check_the_end();
+        }
         self.site.show(&Seen::Within { member: 0, fact: &Fact::RestIsOver })?;
         let members = self.site.members();
         let end = self.site.machines.values().filter(|m| members.contains(&m.member.id()));

@@ -5,6 +5,7 @@ use crate::disk::Loss;
 use crate::fault::Target;
 use crate::fault::bucket::Trouble;
 use crate::fault::change::Change;
+use crate::fault::operator::Act;
 use crate::knobs::Knobs;
 use crate::machine::{Files, Machine};
 use crate::network::Network;
@@ -189,6 +190,10 @@ impl Target for World {
 
     fn change_membership(&mut self, by: u64, change: Change) {
         World::change_membership(self, by, change);
+    }
+
+    fn operate(&mut self, act: &Act) -> Result<(), String> {
+        self.fleet.as_mut().ok_or("an operator's line needs a time, and machines by number")?.operate(act)
     }
 
     fn force_new_cluster(&mut self, id: u64) -> Result<(), String> {

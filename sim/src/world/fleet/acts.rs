@@ -1,0 +1,121 @@
+//! Carries out what the operator does to a machine.
+
+use std::collections::BTreeSet;
+
+use lockstep_core::interop::store::{Export, For};
+use lockstep_core::member::boot::{self, STORE_PATH, WAL_DIR};
+
+use super::Fleet;
+use super::host::{Volume, initial};
+use super::ledger::{KEY_PREFIX, Past, Truth, large_value, writes_in};
+use crate::disk::Loss;
+use crate::fault::operator::{Act, Verb};
+use crate::restored;
+
+impl Fleet {
+    /// The error says why the act has no effect on any of its machines.
+    pub(in crate::world) fn operate(&mut self, act: &Act) -> Result<(), String> {
+        // The operator does one thing at a time.
+        self.retention = None;
+        self.last_act = self.now;
+        if act.verb == Verb::Retain {
+            return self.retain(&act.machines);
+        }
+        act.machines.iter().map(|at| self.operate_on(*at, act)).reduce(Result::or).unwrap_or(Ok(()))
+    }
+
+    fn operate_on(&mut self, at: u64, act: &Act) -> Result<(), String> {
+        let now = self.now;
+        let host = self.host(at);
+        match act.verb {
+            Verb::Stop => {
+                host.is_enabled = false;
+                self.kill(at);
+            }
+            Verb::Start if host.is_enabled => return Err("it is not stopped".to_owned()),
+            Verb::Start => (host.is_enabled, host.due) = (true, now),
+            Verb::Crash => self.idle_volume(at).disk.crash(Loss::Everything, &mut |_| 0),
+            Verb::Isolate => {
+                host.is_isolated = true;
+                self.hang_up(at);
+            }
+            Verb::Connect => (host.is_isolated, host.steady_since) = (false, now),
+            Verb::Save => self.save(at)?,
+            Verb::Restore => *self.idle_volume(at) = self.restored(at, act.others[0])?,
+            Verb::Wipe => *self.idle_volume(at) = Volume::default(),
+            Verb::Unmount if host.unmounted.is_some() => return Err("it is not mounted".to_owned()),
+            Verb::Unmount => self.host(at).unmounted = Some(std::mem::take(self.idle_volume(at))),
+            Verb::Mount => *self.idle_volume(at) = host.unmounted.take().ok_or("it is mounted")?,
+            Verb::Image => host.image = Some(host.volume.copy()),
+            Verb::RollBack => {
+                let mut volume = host.image.as_ref().ok_or("there is no image")?.copy();
+                volume.disk.crash(Loss::Everything, &mut |_| 0);
+                volume.truth.is_rolled_back = true;
+                *self.idle_volume(at) = volume;
+            }
+            Verb::ShrinkDisk => {
+                let used_bytes = host.volume.disk.used();
+                host.volume.disk.full_after(Some(used_bytes / 2));
+                host.volume.capacity_bytes = Some(used_bytes + used_bytes / 2);
+            }
+            // The newest writes are spared: their loss would look like a torn tail.
+            Verb::DamageLog => self.damage(at, WAL_DIR, KEY_PREFIX.as_bytes(), 3)?.is_damaged = true,
+            Verb::DamageStore => self.damage(at, STORE_PATH, b"redb", 0)?.is_damaged = true,
+            Verb::DamageValues => self.damage(at, STORE_PATH, &large_value()[500..516], 0)?.lacks_values = true,
+            Verb::Flags => {
+                host.named = Vec::from_iter(BTreeSet::from_iter(act.others.iter().copied().chain([at])));
+                host.joins = false;
+                self.kill(at);
+            }
+            Verb::Force => {
+                host.forces = true;
+                self.kill(at);
+            }
+            Verb::Unforce => host.forces = false,
+            Verb::Add | Verb::Standby => self.add(at, act.verb == Verb::Standby)?,
+            Verb::Retain => unreachable!("it concerns all machines"),
+        }
+        Ok(())
+    }
+
+    fn idle_volume(&mut self, at: u64) -> &mut Volume {
+        self.kill(at);
+        &mut self.host(at).volume
+    }
+
+    fn save(&mut self, at: u64) -> Result<(), String> {
+        let view = self.running(at).ok_or("it is down")?.view();
+        let (writes, mut file) = (writes_in(&view), Vec::new());
+        writes.first().ok_or("it has no data")?;
+        Export::new(view, For::Restore).and_then(|export| export.write(&mut file)).map_err(|it| it.to_string())?;
+        self.backups.insert(at, (file, writes));
+        Ok(())
+    }
+
+    /// As in the runbook, the command names all initial machines, whatever the flags of the server say.
+    fn restored(&self, at: u64, from: u64) -> Result<Volume, String> {
+        let (file, writes) = self.backups.get(&from).ok_or("there is no such snapshot")?;
+        if at > self.knobs.members {
+            return Err("it is a spare".to_owned());
+        }
+        let (local, initial_members) = initial(at, &Vec::from_iter(1..=self.knobs.members));
+        let config =
+            boot::Config { cluster_id: local.cluster_id, initial_members, ..self.setup.boot_config(local.member_id) };
+        let truth = Truth { past: Past::Restored(writes.clone()), writes: writes.clone(), ..Truth::default() };
+        Ok(Volume { disk: restored::disk_of(config, file), capacity_bytes: None, truth })
+    }
+
+    /// Flips a bit of each copy of these bytes in the files under `prefix`, except for the last `spared` ones.
+    fn damage(&mut self, at: u64, prefix: &str, bytes: &[u8], spared: usize) -> Result<&mut Truth, String> {
+        let Volume { disk, truth, .. } = self.idle_volume(at);
+        let mut places = Vec::new();
+        for path in disk.files().into_iter().filter(|path| path.starts_with(prefix) && !path.ends_with(".spare")) {
+            let contents = disk.contents(&path).expect("it is listed");
+            let found = contents.windows(bytes.len()).zip(0..).filter(|(it, _)| it[0] == bytes[0] && *it == bytes);
+            places.extend(found.map(|(_, offset)| (path.clone(), offset)));
+        }
+        places.truncate(places.len().saturating_sub(spared));
+        places.iter().for_each(|(path, offset)| disk.flip_bit(path, *offset, 0).expect("it was just read"));
+        if places.is_empty() { Err("it has no such data, and only restarts".to_owned()) } else { Ok(truth) }
+    }
+}

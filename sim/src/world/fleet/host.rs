@@ -1,0 +1,160 @@
+//! A machine of the fleet: its flags, its volumes and its process.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use lockstep_core::member::boot::WAL_DIR;
+use lockstep_core::member::membership::border::{Border, Claim};
+use lockstep_core::member::membership::guard::{Guard, Local};
+use lockstep_core::member::membership::history::History;
+use lockstep_core::member::membership::{Member, Membership, ids};
+use lockstep_core::member::raft::Status;
+use lockstep_core::member::repair::files::Files;
+use lockstep_core::member::repair::helper::Helper;
+use lockstep_core::member::repair::patient::{Input, Patient};
+use lockstep_core::mvcc::View;
+use lockstep_core::ports::clock::Instant;
+
+use super::changes::Hearing;
+use super::ledger::{Past, Truth, Write};
+use crate::disk::MemDisk;
+use crate::fault::change::peer_url;
+use crate::member::SimMember;
+
+/// The default of `--initial-cluster-token`.
+pub(super) const TOKEN: &str = "etcd-cluster";
+
+pub(super) struct Host {
+    /// `--initial-cluster`
+    pub named: Vec<u64>,
+    /// `--initial-cluster-state=existing`
+    pub joins: bool,
+    /// `--force-new-cluster`
+    pub forces: bool,
+    pub volume: Volume,
+    pub unmounted: Option<Volume>,
+    pub image: Option<Volume>,
+    /// Whether the supervisor starts the process.
+    pub is_enabled: bool,
+    pub is_isolated: bool,
+    pub process: Process,
+    /// The time of the next start, step of a patient, or tick.
+    pub due: Instant,
+    /// The last boot, or change of its links.
+    pub steady_since: Instant,
+    /// When it has last acknowledged a write.
+    pub served: Option<Instant>,
+    /// Why the process has last waited or ended.
+    pub trouble: String,
+}
+
+#[derive(Default)]
+pub(super) struct Volume {
+    pub disk: MemDisk,
+    pub capacity_bytes: Option<u64>,
+    pub truth: Truth,
+}
+
+pub(super) enum Process {
+    Down,
+    Waiting(Box<Waiting>),
+    Running(Box<Running>),
+}
+
+pub(super) struct Waiting {
+    pub patient: Patient,
+    /// What the patient gets when it is due.
+    pub input: Input,
+    /// That of the peer which has answered last.
+    pub helper: Past,
+}
+
+pub(super) struct Running {
+    pub member: SimMember,
+    pub local: Local,
+    pub joins: bool,
+    pub guard: Guard,
+    pub guard_wakes: Option<Instant>,
+    pub border: Border,
+    pub helper: Helper,
+    pub hearing: Option<Hearing>,
+    /// Since when each stream that this member has dialled is open, by the ID of the peer.
+    pub streams: BTreeMap<u64, Instant>,
+    /// That of its last list of members.
+    pub history: Option<History>,
+    /// The IDs of its publications; `None` once it has applied one.
+    pub publications: Option<BTreeSet<u64>>,
+    /// By the ID of the request.
+    pub writes: BTreeMap<u64, Write>,
+    /// That of the last leader that it has followed.
+    pub leader: Past,
+    pub ticks: u64,
+}
+
+impl Host {
+    pub(super) fn new(at: u64, members: u64) -> Host {
+        Host {
+            named: Vec::from_iter(1..=members),
+            joins: at > members,
+            forces: false,
+            volume: Volume::default(),
+            unmounted: None,
+            image: None,
+            is_enabled: at <= members,
+            is_isolated: false,
+            process: Process::Down,
+            due: Instant(0),
+            steady_since: Instant(0),
+            served: None,
+            trouble: String::new(),
+        }
+    }
+
+    pub(super) fn files(&self) -> Files {
+        let disk = Arc::new(self.volume.disk.clone());
+        Files { disk: disk.clone(), wal_disk: disk, wal_dir: WAL_DIR.to_owned() }
+    }
+}
+
+impl Volume {
+    pub(super) fn copy(&self) -> Volume {
+        Volume { disk: self.disk.fork(), capacity_bytes: self.capacity_bytes, truth: self.truth.clone() }
+    }
+}
+
+impl Running {
+    pub(super) fn status(&self) -> Status {
+        self.member.status().expect("it runs")
+    }
+
+    pub(super) fn membership(&self) -> &Membership {
+        self.member.membership().expect("it runs")
+    }
+
+    pub(super) fn view(&self) -> Arc<View> {
+        self.member.view().expect("it runs")
+    }
+
+    pub(super) fn claim(&self, peer: u64) -> Claim {
+        self.border.claim(&self.status(), self.membership(), peer)
+    }
+}
+
+/// The IDs of the machine `at`, and all members, of a cluster that these machines bootstrap.
+pub(super) fn initial(at: u64, named: &[u64]) -> (Local, Vec<Member>) {
+    let member = |at: &u64| {
+        let peer_urls = vec![peer_url(*at)];
+        Member { id: ids::member_id(&peer_urls, TOKEN), name: format!("m{at}"), peer_urls, ..Member::default() }
+    };
+    let members = Vec::from_iter(named.iter().map(member));
+    let cluster_id = ids::cluster_id(&Vec::from_iter(members.iter().map(|member| member.id)));
+    (Local { member_id: member(&at).id, cluster_id }, members)
+}
+
+pub(super) fn machine_at(url: &str) -> u64 {
+    url.strip_prefix("http://m").and_then(|rest| rest.split_once(':')?.0.parse().ok()).expect("the URL of a machine")
+}
+
+pub(super) fn home(member: &Member) -> u64 {
+    machine_at(&member.peer_urls[0])
+}

@@ -1,0 +1,306 @@
+//! The checker `operators`: automation destroys no last copy of an acknowledged write, undoes no restore, and starts no
+//! second cluster.
+//!
+//! It never reads the identities that members keep. It knows the true history of each volume, its *lineage*, from what
+//! the operator did, and from whose entries the volume has taken.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lockstep_core::member::membership::reconfigure::Change;
+use lockstep_core::member::membership::{Member, Membership};
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{RangeOptions, Read};
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, PutRequest};
+
+use super::host::home;
+use crate::random::{Purpose, Random};
+use crate::world::site::Failure;
+
+pub(super) const KEY_PREFIX: &str = "write/";
+const UNDONE: &str = "a restore is undone";
+
+/// The numbers of writes.
+pub(super) type Writes = BTreeSet<u64>;
+
+#[derive(Clone, Copy)]
+pub(super) struct Write {
+    pub number: u64,
+    /// How many writes were acknowledged before this one was sent.
+    after: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Past {
+    #[default]
+    Empty,
+    /// It has this content from a snapshot, and has not committed a request since.
+    Restored(Writes),
+    /// The index of its lineage.
+    Of(usize),
+}
+
+/// What the checker knows about a volume.
+#[derive(Clone, Default)]
+pub(super) struct Truth {
+    pub past: Past,
+    pub member_id: u64,
+    pub writes: Writes,
+    /// It may not boot.
+    pub is_damaged: bool,
+    pub lacks_values: bool,
+    /// It is an image, and has not caught up since.
+    pub is_rolled_back: bool,
+    /// It has voted or campaigned, which makes an empty volume look like one with data.
+    pub has_voted: bool,
+    /// After that, it was stopped because its member ran before.
+    pub is_refused: bool,
+    /// A leader has shown its member that it lacks entries.
+    pub is_shown_old: bool,
+    /// Files were put aside on a small disk.
+    pub is_crowded: bool,
+    /// A machine with data, of which this one could have known when it bootstrapped.
+    pub witness: Option<u64>,
+}
+
+#[derive(Default)]
+pub(super) struct Lineage {
+    /// Empty, or restored.
+    beginning: Past,
+    /// The first request that it has committed.
+    first: Vec<u8>,
+    /// The lineage that it descends from by force, or else its own index.
+    pub root: usize,
+    /// Each write, with the number of those that were acknowledged before it.
+    acknowledged: BTreeMap<u64, u64>,
+    /// The IDs that have had its entries, and whether each has served clients.
+    ids: BTreeMap<u64, bool>,
+    /// The newest list, and its index in the log.
+    pub members: (u64, Vec<Member>),
+    /// The machines whose voter a sponsor has removed.
+    pub unseated: BTreeSet<u64>,
+    /// A member has voted with less than it once had, and nobody could know: a limit of the fault model.
+    pub has_amnesia: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    pub lineages: Vec<Lineage>,
+    pub acknowledged: u64,
+    /// The machine that is being judged.
+    pub at: u64,
+    sent: u64,
+    failure: Option<Failure>,
+}
+
+impl Write {
+    pub(super) fn request(self) -> InternalRaftRequest {
+        let value = if self.number.is_multiple_of(7) { large_value() } else { Vec::new() };
+        let key = format!("{KEY_PREFIX}{}", self.number);
+        let put = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
+        InternalRaftRequest { put: Some(put), ..InternalRaftRequest::default() }
+    }
+}
+
+impl Ledger {
+    pub(super) fn verdict(&mut self) -> Result<(), Failure> {
+        self.failure.take().map_or(Ok(()), Err)
+    }
+
+    pub(super) fn object(&mut self, place: &'static str, story: &str) {
+        self.failure.get_or_insert(Failure {
+            checker: "operators",
+            place,
+            story: format!("machine {} {story}", self.at),
+        });
+    }
+
+    pub(super) fn next_write(&mut self) -> Write {
+        self.sent += 1;
+        Write { number: self.sent, after: self.acknowledged }
+    }
+
+    pub(super) fn boots(&mut self, truth: &mut Truth, member_id: u64, is_forced: bool) {
+        (truth.member_id, truth.is_damaged) = (member_id, false);
+        if !is_forced || truth.past == Past::Empty {
+            return;
+        }
+        let (beginning, index) = (self.beginning(&truth.past).clone(), self.lineages.len());
+        let root = self.lineage(&truth.past).map_or(index, |former| former.root);
+        let acknowledged = truth.writes.iter().map(|number| (*number, 0)).collect();
+        self.lineages.push(Lineage { beginning, root, acknowledged, ..Lineage::default() });
+        (truth.past, truth.is_rolled_back, truth.is_shown_old) = (Past::Of(index), false, false);
+    }
+
+    pub(super) fn votes(&mut self, truth: &mut Truth) {
+        truth.has_voted = true;
+        if truth.is_shown_old {
+            self.object("a known old copy votes", "was told by a leader that it lacks entries which it acknowledged");
+        }
+        if let Some(lineage) = self.lineage(&truth.past) {
+            lineage.has_amnesia |= truth.is_rolled_back;
+        }
+    }
+
+    /// A leader has committed this request.
+    pub(super) fn commits(&mut self, truth: &mut Truth, request: &[u8], witness: Option<u64>) {
+        if let Past::Of(_) = truth.past {
+            // A single voter needs no message for its election.
+            return self.votes(truth);
+        }
+        let index = self.lineages.iter().position(|it| it.first == request).unwrap_or(self.lineages.len());
+        if index == self.lineages.len() {
+            if let Some(witness) = witness.filter(|_| truth.past == Past::Empty) {
+                self.object(
+                    "a second cluster",
+                    &format!("leads an empty cluster, although machine {witness} has data"),
+                );
+            }
+            let (beginning, first) = (truth.past.clone(), request.to_vec());
+            self.lineages.push(Lineage { beginning, first, root: index, ..Lineage::default() });
+        }
+        self.copies(truth, &Past::Of(index));
+    }
+
+    /// Consensus gets a message of a leader, which it will obey.
+    pub(super) fn follows(&mut self, truth: &Truth, leader: &Past) {
+        self.demand_kin(truth, leader, "histories are merged", "follows a leader");
+    }
+
+    /// The volume has taken committed data from another one.
+    pub(super) fn copies(&mut self, truth: &mut Truth, source: &Past) {
+        if matches!(truth.past, Past::Of(_)) || *source == Past::Empty {
+            return;
+        }
+        truth.past = source.clone();
+        if let Some(lineage) = self.lineage(source) {
+            lineage.has_amnesia |= lineage.ids.insert(truth.member_id, false).is_some();
+        }
+    }
+
+    pub(super) fn fetches(&mut self, truth: &mut Truth, helper: &Past) {
+        self.demand_kin(truth, helper, "histories are merged", "takes a store");
+        self.copies(truth, helper);
+        truth.lacks_values = false;
+    }
+
+    /// Log and store are put aside, or deleted.
+    pub(super) fn gives_up(&mut self, truth: &mut Truth, sponsor: &Past, elsewhere: &Writes) {
+        self.demand_kin(truth, sponsor, "files are given up for another history", "yields to a cluster");
+        let truth = std::mem::take(truth);
+        self.destroys(&truth.past, &truth.writes, elsewhere);
+    }
+
+    pub(super) fn destroys(&mut self, past: &Past, writes: &Writes, elsewhere: &Writes) {
+        let Some(lineage) = self.lineage(past).filter(|lineage| !lineage.has_amnesia) else { return };
+        if let Some(last) = writes.difference(elsewhere).find(|number| lineage.acknowledged.contains_key(number)) {
+            self.object("a last copy is destroyed", &format!("leaves no sound volume with write {last}"));
+        }
+    }
+
+    /// The member stops because a peer calls it removed. Those that a forced cluster has left out must do that.
+    pub(super) fn is_dismissed(&mut self, truth: &Truth, by: &Past) {
+        let is_left_out = match (&truth.past, by) {
+            (Past::Of(own), Past::Of(by)) => self.lineages[*by].root == self.lineages[*own].root && self.is_forced(*by),
+            (own, Past::Of(by)) => self.lineages[*by].beginning == *own && self.is_forced(*by),
+            _ => false,
+        };
+        if !is_left_out && truth.past != Past::Empty && !self.is_kin(truth, by) {
+            self.object("another history removes a member", "stops on the word of a member of another history");
+        }
+    }
+
+    /// `shown` is what the member's store has now.
+    pub(super) fn acknowledges(&mut self, truth: &mut Truth, write: Write, shown: &Writes) {
+        let before = self.acknowledged;
+        (self.acknowledged, truth.is_rolled_back) = (before + 1, false);
+        let lineage = self.lineage(&truth.past).expect("it has committed a request");
+        let earlier = lineage.acknowledged.iter().filter(|(_, nth)| **nth < write.after && !lineage.has_amnesia);
+        let restored = if let Past::Restored(writes) = &lineage.beginning { Some(writes) } else { None };
+        let lost = earlier.map(|it| it.0).chain(restored.into_iter().flatten()).find(|it| !shown.contains(it)).copied();
+        lineage.acknowledged.insert(write.number, before);
+        lineage.ids.insert(truth.member_id, true);
+        if let Some(lost) = lost {
+            self.object("an acknowledged write is lost", &format!("serves without write {lost}"));
+        }
+    }
+
+    pub(super) fn publishes(&mut self, truth: &Truth, is_ready_learner: bool) {
+        let at = self.at;
+        if is_ready_learner && self.lineage(&truth.past).is_some_and(|lineage| lineage.unseated.contains(&at)) {
+            self.object("ready before it votes", "was a voter, and reports the end of its start as a learner");
+        }
+    }
+
+    pub(super) fn exits(&mut self, truth: &Truth, why: &str) {
+        if truth.is_crowded && why.contains("disk full") {
+            self.object("files that are put aside fill the disk", &format!("exits: {why}"));
+        }
+    }
+
+    pub(super) fn lists(&mut self, truth: &Truth, index: u64, membership: &Membership) {
+        if let Some(lineage) = self.lineage(&truth.past).filter(|lineage| lineage.members.0 <= index) {
+            lineage.members = (index, membership.members().cloned().collect());
+        }
+    }
+
+    /// `is_outsider`: the applicant's flags are those of another cluster, which name one member of this one by mistake.
+    pub(super) fn sponsors(&mut self, truth: &Truth, change: &Change, is_outsider: bool) {
+        let Some(Lineage { members: (_, members), unseated, .. }) = self.lineage(&truth.past) else { return };
+        unseated.extend(members.iter().filter(|member| member.id == change.id() && !member.is_learner).map(home));
+        if is_outsider {
+            self.object("an outsider becomes a member", "adds a member whose flags describe another cluster");
+        }
+    }
+
+    /// The operator changes the members, which may keep a rejoining member out.
+    pub(super) fn is_reconfigured(&mut self, truth: &Truth) {
+        self.lineage(&truth.past).into_iter().for_each(|lineage| lineage.unseated.clear());
+    }
+
+    pub(super) fn is_forced(&self, index: usize) -> bool {
+        self.lineages[index].first.is_empty()
+    }
+
+    fn demand_kin(&mut self, truth: &Truth, other: &Past, place: &'static str, deed: &str) {
+        let (place, story) = match truth.past {
+            _ if self.is_kin(truth, other) => return,
+            Past::Empty => ("an empty member keeps its ID", format!("{deed} under an ID with which it has served")),
+            Past::Restored(_) => (UNDONE, format!("{deed} from before its restore, or with another snapshot")),
+            Past::Of(_) => (place, format!("{deed} of another history")),
+        };
+        self.object(place, &story);
+    }
+
+    /// Whether the volume may take data from the other one.
+    fn is_kin(&self, truth: &Truth, other: &Past) -> bool {
+        match (&truth.past, other) {
+            (Past::Of(own), Past::Of(other)) => own == other,
+            (_, Past::Of(other)) if self.lineages[*other].ids.get(&truth.member_id) == Some(&true) => {
+                let is_unnoticed = truth.past == Past::Empty && truth.has_voted && !truth.is_refused;
+                is_unnoticed || truth.is_rolled_back || self.lineages[*other].has_amnesia
+            }
+            (Past::Empty, _) => true,
+            (own, other) => self.beginning(own) == self.beginning(other),
+        }
+    }
+
+    fn beginning<'a>(&'a self, past: &'a Past) -> &'a Past {
+        if let Past::Of(index) = past { &self.lineages[*index].beginning } else { past }
+    }
+
+    fn lineage(&mut self, past: &Past) -> Option<&mut Lineage> {
+        if let Past::Of(index) = past { Some(&mut self.lineages[*index]) } else { None }
+    }
+}
+
+/// It is stored apart from its row, and does not compress.
+pub(super) fn large_value() -> Vec<u8> {
+    let mut value = vec![0; 1_000];
+    Random::new(0, Purpose::Workload).core().fill_bytes(&mut value);
+    value
+}
+
+pub(super) fn writes_in(view: &View) -> Writes {
+    let found = view.heads(KEY_PREFIX.as_bytes(), &[0], RangeOptions::default()).expect("only values are damaged");
+    found.kvs.iter().flat_map(|kv| String::from_utf8_lossy(&kv.key[KEY_PREFIX.len()..]).parse()).collect()
+}

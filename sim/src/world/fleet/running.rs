@@ -1,0 +1,196 @@
+//! A process after its boot: its ticks, its client, the events of its stages, and its end.
+//!
+//! Functions that return `Option<()>` stop early when the process is not running.
+
+use lockstep_core::member::membership::{Membership, guard};
+use lockstep_core::member::raft::{Input, Role};
+use lockstep_core::member::ready::Awaited;
+use lockstep_core::member::repair::files::{Damage, Peers};
+use lockstep_core::member::repair::{Cause, Part, rejoin};
+use lockstep_core::mvcc::read::Revision;
+use lockstep_proto::raftpb::{EntryType, MessageType};
+
+use super::Fleet;
+use super::host::{Process, home};
+use super::ledger::writes_in;
+use crate::facts::BUG;
+use crate::fault::change::peer_url;
+use crate::member::Event;
+
+/// The pause of the supervisor.
+const RESTART_MS: u64 = 1_000;
+/// A member publishes itself, or gets a write, once in so many ticks.
+const REQUEST_TICKS: u64 = 7;
+const COMMIT_TICKS: u64 = 20;
+
+impl Fleet {
+    pub(super) fn tick(&mut self, at: u64) -> Option<()> {
+        let now = self.now;
+        self.host(at).due = self.after(self.knobs.heartbeat_ms);
+        let running = self.running_mut(at)?;
+        if running.ticks == 0 {
+            // This stands for the scrub. Values are damaged only while a member is down.
+            running.view().verify(Revision::default(), usize::MAX);
+        }
+        running.ticks += 1;
+        running.member.input(Input::Tick);
+        running.member.take_facts();
+        if running.ticks % COMMIT_TICKS == 0 {
+            running.member.commit_due();
+        }
+        if running.guard_wakes.take_if(|due| *due <= now).is_some() {
+            self.tell_guard(at, guard::Input::Wake);
+        }
+        self.dial_peers(at);
+        if self.running(at)?.ticks % REQUEST_TICKS == 1 {
+            self.request(at);
+        }
+        self.pursue_changes(at)
+    }
+
+    /// Runs the member's stages until they are idle.
+    pub(super) fn work(&mut self, at: u64) -> Option<()> {
+        loop {
+            let now = self.now;
+            let member = &mut self.running_mut(at)?.member;
+            let queues = member.queues();
+            let events = if queues.inputs > 0 { Some(member.step(now)) } else { member.work_without_commit() };
+            let events = events.or_else(|| (queues.batches > 0).then(|| member.store_commit()))?;
+            self.happened(at, events);
+        }
+    }
+
+    pub(super) fn happened(&mut self, at: u64, events: Vec<Event>) {
+        let Some(Event::Died(reason)) = events.last() else {
+            return events.into_iter().for_each(|event| _ = self.event(at, event));
+        };
+        let cause = self.running(at).and_then(|running| running.member.cause);
+        if let Some(damage) = cause.and_then(|cause| cause.damage(reason)) {
+            self.flags().note(&self.hosts[&at].files(), &damage);
+        }
+        self.host(at).volume.truth.is_shown_old |= cause == Some(Cause::OldCopy);
+        self.exit(at, reason);
+    }
+
+    /// The member has applied its removal, or believes a peer that reports it.
+    pub(super) fn leave(&mut self, at: u64) -> Option<()> {
+        let running = self.running(at)?;
+        let (local, membership) = (running.local, running.membership());
+        let heard = Vec::from_iter(membership.members().map(|peer| self.listen(at, home(peer))));
+        if let Some(own) = membership.member(local.member_id).filter(|_| self.flags().auto_rejoin)
+            && heard.iter().any(|heard| rejoin::is_superseded(local.cluster_id, membership.history(), own, heard))
+        {
+            let damage = Damage { part: Part::Log, reason: "it has a successor".to_owned(), is_old_copy: true };
+            self.flags().note(&self.hosts[&at].files(), &damage);
+        }
+        self.exit(at, "it was removed");
+        Some(())
+    }
+
+    pub(super) fn exit(&mut self, at: u64, why: &str) {
+        assert!(!why.contains(BUG), "machine {at}: {why}");
+        self.report(at, format!("exits: {why}"));
+        self.judge(at, |ledger, truth| ledger.exits(truth, why));
+        self.kill(at);
+    }
+
+    pub(super) fn kill(&mut self, at: u64) {
+        self.hang_up(at);
+        if let Process::Running(mut running) = std::mem::replace(&mut self.host(at).process, Process::Down) {
+            running.member.kill();
+        }
+        self.host(at).due = self.after(RESTART_MS);
+    }
+
+    /// Says what has become of the process, unless that is no news.
+    pub(super) fn report(&mut self, at: u64, state: String) {
+        if self.hosts[&at].trouble != state {
+            self.say(at, &state);
+            self.host(at).trouble = state;
+        }
+    }
+
+    fn request(&mut self, at: u64) -> Option<()> {
+        let (expires, write) = (self.expires(), self.ledger.next_write());
+        let running = self.running_mut(at)?;
+        if let Some(publications) = &mut running.publications {
+            publications.extend(running.member.publish(at, expires));
+        } else if !running.membership().member(running.local.member_id)?.is_learner {
+            running.writes.insert(running.member.propose(write.request(), expires)?, write);
+        }
+        Some(())
+    }
+
+    fn event(&mut self, at: u64, event: Event) -> Option<()> {
+        let running = self.running_mut(at)?;
+        match event {
+            Event::Send(message) => {
+                if matches!(message.r#type(), MessageType::MsgVote | MessageType::MsgVoteResp) && !message.reject() {
+                    self.judge(at, |ledger, truth| ledger.votes(truth));
+                }
+                self.messages.push((at, message));
+            }
+            Event::Committed(entries) => {
+                let first = entries.iter().find(|it| it.r#type() == EntryType::EntryNormal && !it.data().is_empty())?;
+                let leader = (running.status().role != Role::Leader).then(|| running.leader.clone());
+                let witness = self.hosts[&at].volume.truth.witness.filter(|other| self.has_data(*other));
+                self.judge(at, |ledger, truth| match &leader {
+                    Some(leader) => ledger.copies(truth, leader),
+                    None => ledger.commits(truth, first.data(), witness),
+                });
+            }
+            Event::Installed(_) => {
+                let leader = running.leader.clone();
+                self.judge(at, |ledger, truth| ledger.copies(truth, &leader));
+            }
+            Event::Published(view) => self.host(at).volume.truth.writes.extend(writes_in(&view)),
+            Event::Members { index, membership } => self.members_changed(at, index, &membership)?,
+            Event::SnapshotEnded { sender, ok } => {
+                let to = running.local.member_id;
+                self.running_mut(self.homes[&sender])?.member.input(Input::SnapshotSent { to, ok });
+            }
+            Event::ReadView { read, .. } => self.continue_hearing(at, read, true)?,
+            Event::Reply { request, result: Err(_) } => self.continue_hearing(at, request, false)?,
+            Event::Reply { request, .. } => self.applied(at, request)?,
+            _ => {}
+        }
+        Some(())
+    }
+
+    fn applied(&mut self, at: u64, request: u64) -> Option<()> {
+        let running = self.running_mut(at)?;
+        if let Some(write) = running.writes.remove(&request) {
+            let shown = writes_in(&running.view());
+            self.say(at, format_args!("acknowledges write {}, and has {}", write.number, shown.len()));
+            self.host(at).served = Some(self.now);
+            self.judge(at, |ledger, truth| ledger.acknowledges(truth, write, &shown));
+        } else if running.publications.take_if(|ids| ids.contains(&request)).is_some() {
+            let (local, membership) = (running.local, running.membership());
+            let is_ready = Awaited::of(local, &[peer_url(at)], running.joins, membership) != Awaited::Promotion;
+            let (is_learner, history) = (membership.member(local.member_id)?.is_learner, membership.history());
+            self.say(at, format_args!("has published itself in history {history}"));
+            self.judge(at, |ledger, truth| ledger.publishes(truth, is_ready && is_learner));
+            self.tell_guard(at, guard::Input::Published);
+        }
+        self.continue_hearing(at, request, true)
+    }
+
+    fn members_changed(&mut self, at: u64, index: u64, membership: &Membership) -> Option<()> {
+        self.homes.extend(membership.members().map(|member| (member.id, home(member))));
+        self.judge(at, |ledger, truth| ledger.lists(truth, index, membership));
+        let (files, running) = (self.hosts[&at].files(), self.running_mut(at)?);
+        let (local, history) = (running.local, membership.history());
+        let is_new_history = running.history.replace(history) != Some(history);
+        for id in Vec::from_iter(running.streams.keys().copied()) {
+            if membership.member(id).is_none_or(|peer| is_new_history && self.call(at, home(peer), id).is_none()) {
+                self.close_streams(at, id);
+            }
+        }
+        if membership.is_removed(local.member_id) {
+            return self.leave(at);
+        }
+        membership.member(local.member_id)?;
+        files.set_history(history).ok()?;
+        files.set_peers(&Peers::of(local.member_id, local.cluster_id, membership)).ok()
+    }
+}

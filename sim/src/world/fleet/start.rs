@@ -1,0 +1,262 @@
+//! A process until its boot, in the order of `src/server/start/boot.rs`.
+
+use std::io::Cursor;
+use std::sync::Arc;
+
+use lockstep_core::member::boot::{self, WAL_DIR};
+use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::border::{Border, Claim};
+use lockstep_core::member::membership::guard::{ForeignCluster, Guard, Local, judge, took_part};
+use lockstep_core::member::nonce::Nonce;
+use lockstep_core::member::repair::helper::{Declined, Help, Helper, later};
+use lockstep_core::member::repair::patient::{Action, Delay, Input, Outcome, Patient, Setup, Symptom};
+use lockstep_core::member::repair::rejoin::{self, Applicant, Heard, Place};
+use lockstep_core::member::repair::{Flags, Part, store};
+use lockstep_core::ports::dice::SeededDice;
+use lockstep_core::wal::Wal;
+
+use super::Fleet;
+use super::host::{Process, Running, TOKEN, Waiting, home, initial, machine_at};
+use super::ledger::Past;
+use crate::fault::change::peer_url;
+use crate::member::{self, SimMember};
+
+/// How a member without entries gets them.
+enum Entry {
+    Initial(Local, Vec<Member>),
+    Joins(Local, Vec<Member>),
+}
+
+impl Fleet {
+    pub(super) fn flags(&self) -> Flags {
+        Flags { auto_repair: self.knobs.auto_repair > 0, auto_rejoin: self.knobs.auto_rejoin > 0 }
+    }
+
+    pub(super) fn start(&mut self, at: u64) {
+        self.try_start(at).unwrap_or_else(|why| self.exit(at, &why));
+    }
+
+    pub(super) fn step_patient(&mut self, at: u64) {
+        let now = self.now;
+        let Process::Waiting(waiting) = &mut self.host(at).process else { return };
+        let action = waiting.patient.step(now, std::mem::replace(&mut waiting.input, Input::Due));
+        let (local, helper) = (waiting.patient.local(), waiting.helper.clone());
+        match action {
+            Action::Pause { pause_ms, why } => {
+                if let Delay::Peers(reason) | Delay::Transfer { reason, .. } = why {
+                    self.report(at, format!("waits: {reason}"));
+                }
+                self.host(at).due = self.after(pause_ms);
+            }
+            Action::Listen(peers) => {
+                let listen = |urls: &Vec<String>| {
+                    let mut heard = urls.iter().map(|url| self.listen(at, machine_at(url)));
+                    heard.find(|heard| *heard != Heard::Silent).unwrap_or(Heard::Silent)
+                };
+                self.answer_patient(at, at, Input::Heard(peers.iter().map(listen).collect()));
+            }
+            Action::Fetch { url, question } => {
+                let given = self.give_store(machine_at(&url), at, local.expect("it keeps its log"), &question);
+                self.answer_patient(at, machine_at(&url), given.unwrap_or_else(Input::Declined));
+            }
+            Action::Apply { url, applicant } => {
+                let volume = &self.hosts[&at].volume;
+                let taken_bytes = volume.disk.used() + self.knobs.segment_bytes;
+                let free_bytes = volume.capacity_bytes.map(|bytes| bytes.saturating_sub(taken_bytes));
+                self.answer_patient(at, at, Input::Declined(later("it does not answer, or is busy")));
+                self.knock(at, 0, machine_at(&url));
+                if self.hear_applicant(machine_at(&url), at, Applicant { free_bytes, ..applicant }).is_some() {
+                    self.host(at).due = self.after(Help::Rejoin.limit_ms());
+                }
+            }
+            Action::End(outcome) => {
+                self.host(at).process = Process::Down;
+                let files = self.hosts[&at].files();
+                if files.damage().is_some_and(|damage| !damage.forbids_boot()) {
+                    let _ = files.forget_damage();
+                }
+                outcome.and_then(|outcome| self.finish(at, outcome, &helper)).unwrap_or_else(|why| self.exit(at, &why));
+            }
+        }
+    }
+
+    pub(super) fn answer_patient(&mut self, at: u64, by: u64, input: Input) {
+        let (helper, now) = (self.hosts[&by].volume.truth.past.clone(), self.now);
+        let host = self.host(at);
+        if let Process::Waiting(waiting) = &mut host.process {
+            (waiting.input, waiting.helper, host.due) = (input, helper, now);
+        }
+    }
+
+    fn try_start(&mut self, at: u64) -> Result<(), String> {
+        let files = self.hosts[&at].files();
+        if files.is_putting_aside() {
+            files.finish_putting_aside().map_err(|error| error.to_string())?;
+        }
+        let has_log = Wal::exists(&*files.wal_disk, WAL_DIR).unwrap_or(true);
+        if let Some(damage) = files.damage().filter(|_| !self.hosts[&at].forces) {
+            if damage.forbids_boot() && has_log || self.flags().cover(damage.part) && !damage.is_old_copy {
+                return self.repair(at, damage.part, Symptom::of_note(&damage), damage.reason);
+            }
+            files.forget_damage().map_err(|error| error.to_string())?;
+        }
+        match has_log {
+            true => self.boot(at, None),
+            false if self.flags().miss_log(&files) => self.repair(at, Part::Log, Symptom::BootFails, "no log".into()),
+            false => self.identify(at, None),
+        }
+    }
+
+    fn repair(&mut self, at: u64, part: Part, symptom: Symptom, reason: String) -> Result<(), String> {
+        let setup = self.patient_setup(at);
+        if self.hosts[&at].forces || !setup.asks_peers(part) {
+            return Err(reason);
+        }
+        self.say(at, format_args!("asks for a repair: {reason}"));
+        let patient = setup.damaged(part, symptom, self.setup.boot_config(1).wal);
+        patient.map(|patient| self.wait(at, patient)).map_err(|error| error.to_string())
+    }
+
+    /// `owner` is that of an empty log.
+    fn identify(&mut self, at: u64, owner: Option<u64>) -> Result<(), String> {
+        let host = &self.hosts[&at];
+        if self.flags().auto_rejoin {
+            let founds = (!host.joins).then(|| initial(at, &host.named).0.cluster_id);
+            let patient = self.patient_setup(at).empty(founds, owner);
+            self.wait(at, patient);
+            return Ok(());
+        }
+        if !host.joins {
+            return self.bootstrap(at);
+        }
+        let entry = host.named.iter().find_map(|peer| {
+            let Heard::Cluster { cluster_id, members, .. } = self.listen(at, *peer) else { return None };
+            let member_id = members.iter().find(|member| home(member) == at)?.id;
+            Some(Entry::Joins(Local { member_id, cluster_id }, members))
+        });
+        self.boot(at, Some(entry.ok_or("no peer lists it")?))
+    }
+
+    fn bootstrap(&mut self, at: u64) -> Result<(), String> {
+        let (local, members) = initial(at, &self.hosts[&at].named);
+        self.ask_peers(at, local, &members, ForeignCluster::Tolerate { token: TOKEN })?;
+        let joins = members.iter().any(|peer| rejoin::awaits_quorum(local.cluster_id, &self.listen(at, home(peer))));
+        self.host(at).volume.truth.witness = self.witness(at);
+        self.boot(at, Some(if joins { Entry::Joins(local, members) } else { Entry::Initial(local, members) }))
+    }
+
+    fn ask_peers(&self, at: u64, local: Local, peers: &[Member], foreign: ForeignCluster) -> Result<(), String> {
+        peers.iter().try_for_each(|peer| judge(local, peer, &self.members_at(at, home(peer)), foreign).map(drop))
+    }
+
+    fn finish(&mut self, at: u64, outcome: Outcome, helper: &Past) -> Result<(), String> {
+        let host = &self.hosts[&at];
+        match outcome {
+            Outcome::Bootstrap => self.bootstrap(at),
+            Outcome::Enter { place: Place { member_id, cluster_id, members }, .. } => {
+                let (first, _) = initial(at, &host.named);
+                match !host.joins && (member_id, cluster_id) == (first.member_id, first.cluster_id) {
+                    true => self.bootstrap(at),
+                    false => self.boot(at, Some(Entry::Joins(Local { member_id, cluster_id }, members))),
+                }
+            }
+            Outcome::Fetched { url, .. } => {
+                self.say(at, format_args!("has fetched the store of {url}"));
+                self.judge(at, |ledger, truth| ledger.fetches(truth, helper));
+                self.try_start(at)
+            }
+            Outcome::PutAside | Outcome::Discard => {
+                let (files, keeps) = (host.files(), outcome == Outcome::PutAside);
+                self.say(at, if keeps { "puts its files aside" } else { "deletes its files" });
+                let elsewhere = self.readable(|other| other != at);
+                self.judge(at, |ledger, truth| ledger.gives_up(truth, helper, &elsewhere));
+                let volume = &mut self.host(at).volume;
+                volume.truth.is_crowded = keeps && volume.capacity_bytes.is_some();
+                if keeps { files.put_aside() } else { files.discard() }.map_err(|error| error.to_string())?;
+                self.try_start(at)
+            }
+        }
+    }
+
+    fn boot(&mut self, at: u64, entry: Option<Entry>) -> Result<(), String> {
+        let (files, forces) = (self.hosts[&at].files(), self.hosts[&at].forces && entry.is_none());
+        let owner = Wal::owner(&*files.wal_disk, WAL_DIR).ok();
+        let (member_id, cluster_id) = owner.as_ref().map_or((0, 0), |owner| (owner.member_id, owner.cluster_id));
+        let (local, initial_members, remotes) = match entry {
+            Some(Entry::Initial(local, members)) => (local, members, Vec::new()),
+            Some(Entry::Joins(local, members)) => (local, Vec::new(), members),
+            None => (Local { member_id, cluster_id }, Vec::new(), Vec::new()),
+        };
+        let (joins, asked) = (!remotes.is_empty(), self.ask_peers(at, local, &remotes, ForeignCluster::Refuse));
+        if owner.is_none() {
+            asked.clone()?;
+        }
+        let mut setup = member::Setup { joins: true, nonce: Nonce(self.random.below(u64::MAX)), ..self.setup.clone() };
+        (setup.raft.dice, setup.forces_new_cluster) = (Arc::new(SeededDice::new(setup.nonce.0)), forces);
+        let config =
+            boot::Config { cluster_id: local.cluster_id, initial_members, joins, ..setup.boot_config(local.member_id) };
+        let mut member = SimMember::new(local.member_id, setup);
+        member.replace_disk(self.hosts[&at].volume.disk.clone());
+        member.set_clock(self.now);
+        let events = match member.boot_with(&config) {
+            Ok(events) => events,
+            Err(boot::Error::NotBootstrapped) => return self.identify(at, Some(member_id)),
+            Err(error) => {
+                let part = Part::of(&error).ok_or_else(|| error.to_string())?;
+                return self.repair(at, part, Symptom::of(&error), error.to_string());
+            }
+        };
+        let status = member.status().expect("it has booted");
+        self.host(at).process = Process::Running(Box::new(Running {
+            member,
+            local,
+            joins,
+            guard: Guard::new(local, &status, joins),
+            guard_wakes: None,
+            border: Border::new(files.history()),
+            helper: Helper::new(local.member_id, self.flags()),
+            hearing: None,
+            streams: Default::default(),
+            publications: Some(Default::default()),
+            writes: Default::default(),
+            leader: Past::Empty,
+            history: None,
+            ticks: 0,
+        }));
+        if !took_part(&status) {
+            asked?;
+        }
+        self.report(at, format!("starts as {:x} of cluster {:x}", local.member_id, local.cluster_id));
+        self.homes.insert(local.member_id, at);
+        self.host(at).steady_since = self.now;
+        self.judge(at, |ledger, truth| ledger.boots(truth, local.member_id, forces));
+        self.happened(at, events);
+        if forces { files.forget_damage().map_err(|error| error.to_string()) } else { Ok(()) }
+    }
+
+    fn give_store(&mut self, by: u64, to: u64, local: Local, question: &store::Question) -> Result<Input, Declined> {
+        self.knock(to, local.cluster_id, by);
+        let peer = self.reach(to, by).ok_or_else(|| later("it does not answer"))?;
+        let from = (local.cluster_id == peer.local.cluster_id).then_some(local.member_id);
+        if from.is_some_and(|id| peer.claim(id).is_stranger_to(&Claim::of_note(self.hosts[&to].files().history()))) {
+            return Err(later("it belongs to another history"));
+        }
+        let (recipient, mut body) = (peer.helper.recipient(from, peer.membership(), &[])?, Vec::new());
+        let gift = peer.helper.store(self.now, &recipient, question, peer.view(), &peer.status())?;
+        gift.write(&mut body).map_err(later)?;
+        Ok(Input::Store(Box::new(Cursor::new(body))))
+    }
+
+    fn wait(&mut self, at: u64, patient: Patient) {
+        self.host(at).process = Process::Waiting(Box::new(Waiting { patient, input: Input::Due, helper: Past::Empty }));
+    }
+
+    fn patient_setup(&mut self, at: u64) -> Setup {
+        let (host, named) = (&self.hosts[&at], |at: &u64| (format!("m{at}"), vec![peer_url(*at)]));
+        let ((name, peer_urls), token) = (named(&at), (!host.joins).then(|| TOKEN.to_owned()));
+        let applicant =
+            Applicant { name, peer_urls, token, nonce: self.random.below(u64::MAX), ..Applicant::default() };
+        let others = host.named.iter().filter(|other| **other != at).map(named).collect();
+        Setup { flags: self.flags(), files: host.files(), applicant, others }
+    }
+}

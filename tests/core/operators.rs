@@ -1,0 +1,52 @@
+//! What operators do to simulated machines. Each run must satisfy the checker `operators`, and take the expected way.
+
+use lockstep_sim::scenario::Scenario;
+
+use crate::simulation::played;
+
+/// `acts` are separated by semicolons, and each begins with its time.
+#[track_caller]
+fn check(acts: &str, expected: &str) {
+    let lines = String::from_iter(acts.split("; ").map(|act| act.replacen(' ', " operator ", 1) + "\n"));
+    let trace = played(&format!("members 3\nuntil 38s\ndefaults server\nknob auto_rejoin 1\nknob spares 2\n{lines}"));
+    assert!(trace.contains(expected), "{acts}: no {expected:?} in\n{trace}");
+}
+
+#[test]
+fn files_stay_beside_another_history() {
+    check("4s save 1; 5s restore 1,2 from 1; 9s damage-log 3", "the files are of history");
+    check("4s unmount 1,2,3; 9s mount 1; 11s damage-store 1", "it belongs to another history");
+    check("4s force 1; 6s unforce 1", "2 exits: it was removed");
+}
+
+#[test]
+fn a_member_of_the_same_history_is_repaired() {
+    check("4s image 1; 7s roll-back 1", "1 puts its files aside");
+    check("7s shrink-disk 1; 7s damage-log 1", "1 deletes its files");
+    check("7s damage-store 1", "1 has fetched the store");
+}
+
+#[test]
+fn stale_flags_start_no_second_cluster() {
+    check("7s flags 1 name 1; 7s wipe 1", "proposes ConfChangeAddLearnerNode");
+    check("7s force 1; 7s wipe 1", "proposes ConfChangeAddLearnerNode");
+    check("7s flags 4,5 name 1,4,5; 7s start 4,5", "describes a new cluster");
+}
+
+#[test]
+fn a_change_that_cannot_finish_does_not_begin() {
+    check("7s standby 4; 9s unmount 1; 12s mount 1", "--max-learners (1) is reached");
+    check("9s damage-values 1; 13s retain 1", "the data of m1 is damaged");
+}
+
+#[test]
+fn wrong_lines_are_refused() {
+    for (lines, expected) in [
+        ("1s operator dance 1", "the acts are: stop start"),
+        ("1s operator restore 1 from 4", "4 is not from 1 to 3"),
+        ("1s operator wipe 1\n2s crash 2 for 1s", "has only `operator` lines"),
+    ] {
+        let error = Scenario::parse(&format!("members 3\nuntil 9s\n{lines}")).unwrap_err();
+        assert!(error.contains(expected), "{lines}: {error}");
+    }
+}
