@@ -210,7 +210,7 @@ pub fn boot(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config) -> Re
         return Err(Error::Removed(log.metadata.member_id));
     }
     if config.force_new_cluster {
-        force(&mut wal, &mut log, membership, &*config.raft.dice)?;
+        force(&mut wal, &mut log, membership, &files, &*config.raft.dice)?;
     }
     let recovered = Recovered {
         hard_state: log.hard_state,
@@ -344,7 +344,13 @@ pub fn removes(entries: &[raftpb::Entry], member: u64) -> bool {
 ///
 /// All earlier entries of the log become committed too, even if this member did not know them to be committed. A
 /// quorum may have committed them, and clients may have received the answers.
-fn force(wal: &mut Wal, log: &mut wal::Recovered, membership: &Membership, dice: &dyn Dice) -> Result<(), Error> {
+fn force(
+    wal: &mut Wal,
+    log: &mut wal::Recovered,
+    membership: &Membership,
+    files: &Files,
+    dice: &dyn Dice,
+) -> Result<(), Error> {
     use raftpb::ConfChangeType as T;
     let own = log.metadata.member_id;
     // The ids that may be members after all entries of the log are applied, and whether each is a learner.
@@ -367,8 +373,8 @@ fn force(wal: &mut Wal, log: &mut wal::Recovered, membership: &Membership, dice:
         let context = ChangeContext { member, is_promote: true, max_learners: None };
         changes.push((T::ConfChangeAddNode, own, Some(context.to_json())));
     }
-    let recovery = || Some(history::recovery_context(1 + dice.roll(own, u32::MAX.into())));
-    changes.extend(members.keys().map(|id| (T::ConfChangeRemoveNode, *id, recovery())));
+    let forced = membership.forced_history(files.history().unwrap_or_default(), dice.roll(own, u32::MAX.into()));
+    changes.extend(members.keys().map(|id| (T::ConfChangeRemoveNode, *id, Some(forced.for_entry().into()))));
     if changes.is_empty() {
         return Ok(());
     }
@@ -387,7 +393,8 @@ fn force(wal: &mut Wal, log: &mut wal::Recovered, membership: &Membership, dice:
         log.term_runs.push((first, term));
     }
     log.entries.extend(entries);
-    Ok(())
+    // The member must refuse its former leader before it has applied these entries.
+    Ok(files.set_history(forced)?)
 }
 
 fn change_entry(

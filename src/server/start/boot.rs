@@ -135,7 +135,7 @@ async fn boot_once(repairs: &Repairs<'_>, disks: &mut Disks) -> Result<Result<St
         Ok(booted) => booted,
         Err(error) => return Ok(Err(error)),
     };
-    if config.bump_amount > 0 && !booted.is_new {
+    if config.bump_amount > 0 && boot_config.force_new_cluster {
         let amount = config.bump_amount as i64;
         let raised = tokio::task::spawn_blocking(move || bump::raise_revision(booted, amount)).await;
         let revision = raised.map_err(|e| e.to_string())?.map_err(|e| format!("raising the revision: {e}"))?;
@@ -171,8 +171,11 @@ async fn identify_cluster(
 ) -> Result<Vec<RemoteMember>, Error> {
     let dialer = repairs.dialer;
     let config = &discovery::find_members(repairs.config, dialer).await?;
-    let rejoins = config.auto_rejoin && !config.force_new_cluster;
-    if rejoins && let Some(Place { member_id, cluster_id, members }) = repairs.find_place(config, owner).await? {
+    // As in etcd, the flag has no effect without data. It may be left over, and the volume may be missing.
+    boot_config.force_new_cluster = false;
+    if config.auto_rejoin
+        && let Some(Place { member_id, cluster_id, members }) = repairs.find_place(config, owner).await?
+    {
         return enter(dialer, Local { member_id, cluster_id }, members.into_iter().map(remote), boot_config).await;
     }
     if !config.joins {

@@ -12,8 +12,8 @@
 //! If an etcd or an earlier release has published first, the cluster takes [`History::INHERITED`] once all its members
 //! have published that they have no identity.
 //!
-//! No kind of entry is added. A publication names the history in the place of its user, and a forced removal has the
-//! amount as its context. All other releases ignore both.
+//! No kind of entry is added. A publication names the history in the place of its user, and a forced removal in its
+//! context. All other releases ignore both.
 
 use std::fmt;
 use std::str::FromStr;
@@ -28,8 +28,7 @@ use crate::mvcc::{Bucket, Buckets, Store, View};
 
 /// In the bucket `cluster`, where etcd and earlier releases ignore it.
 pub const KEY: &[u8] = b"lockstepHistory";
-const USER_PREFIX: &str = "history:";
-const RECOVERY_PREFIX: &str = "recovery:";
+const ENTRY_PREFIX: &str = "history:";
 /// The origin of a history that began without data.
 const EMPTY: u64 = 1;
 
@@ -104,6 +103,14 @@ impl History {
     pub fn shown(self) -> String {
         format!("{self} (beginning: {})", self.beginning())
     }
+
+    pub(crate) fn for_entry(self) -> String {
+        format!("{ENTRY_PREFIX}{self}")
+    }
+
+    fn in_entry(text: &str) -> Option<History> {
+        text.strip_prefix(ENTRY_PREFIX)?.parse().ok()
+    }
 }
 
 impl fmt::Display for History {
@@ -129,7 +136,7 @@ impl Membership {
 
     /// Adds this member's history to its publication.
     pub fn sign(&self, publication: &mut InternalRaftRequest) {
-        publication.header.get_or_insert_default().username = format!("{USER_PREFIX}{}", self.history);
+        publication.header.get_or_insert_default().username = self.history.for_entry();
     }
 
     /// Whether a member must ask the others to publish again, in order to learn the history.
@@ -143,10 +150,10 @@ impl Membership {
 
     /// Applies the header of a publication by the member `id`, before its attributes.
     pub(crate) fn learn_history(&mut self, store: &mut Store, id: u64, header: Option<&RequestHeader>) {
-        let signed = header.and_then(|it| Some((it.id, it.username.strip_prefix(USER_PREFIX)?.parse().ok()?)));
+        let signed = header.and_then(|it| Some((it.id, History::in_entry(&it.username)?)));
         self.unnamed.remove(&id);
         let Some((request_id, published)) = signed.filter(|_| self.members.contains_key(&id)) else { return };
-        if History::is_named(published) {
+        if published.is_named() {
             self.set_history(store, published);
         } else if !self.history.is_named() && !self.has_served() {
             let origin = if self.history.origin == 0 && store.revision() <= 1 { EMPTY } else { self.history.origin };
@@ -159,14 +166,21 @@ impl Membership {
 
     /// Applies the context of a removal.
     pub(super) fn follow_removal(&mut self, store: &mut Store, context: &[u8]) {
-        let text = std::str::from_utf8(context).unwrap_or_default();
-        match text.strip_prefix(RECOVERY_PREFIX).and_then(|amount| amount.parse().ok()) {
-            Some(amount) if !mutation!(RecoveryKeepsHistory) => {
-                let former = if self.history.is_named() { self.history } else { History::INHERITED };
-                self.set_history(store, History { recovery: former.recovery.saturating_add(amount), ..former });
-            }
-            _ => self.inherit_if_unnamed(store),
+        match std::str::from_utf8(context).ok().and_then(History::in_entry) {
+            Some(forced) => self.set_history(store, forced),
+            None => self.inherit_if_unnamed(store),
         }
+    }
+
+    /// The history that `--force-new-cluster` begins. `noted` may be ahead of the store.
+    pub(crate) fn forced_history(&self, noted: History, random: u64) -> History {
+        let former = match self.history.or_later(noted) {
+            named if named.is_named() => named,
+            _ if self.has_served() => History::INHERITED,
+            pending => History { seal: random | 1, ..pending },
+        };
+        let amount = if mutation!(RecoveryKeepsHistory) { 0 } else { random + 1 };
+        History { recovery: former.recovery.saturating_add(amount), ..former }
     }
 
     /// After a snapshot. That of an etcd or an earlier release has no history, or a stale one.
@@ -214,20 +228,15 @@ pub fn origin_of(view: &View) -> Result<u64, Error> {
 /// The history of a store that is about to boot. A restored store gets its origin.
 pub(crate) fn at_boot(store: &mut Store) -> Result<History, Error> {
     let (view, history) = (store.view(), History::load(store)?);
-    if view.term() != 1 || history.is_pending() || Membership::load(store)?.has_served() {
+    if view.term() != 1 || !history.is_unknown() || Membership::load(store)?.has_served() {
         return Ok(history);
     }
     // A member with unreadable rows starts, to fetch them. It learns the origin from a publication.
     let restored = History { origin: origin_of(&view).unwrap_or(0), ..History::default() };
-    if restored != history {
+    if restored.is_pending() {
         save(store, restored);
     }
     Ok(restored)
-}
-
-/// The context of a removal that begins a history.
-pub(crate) fn recovery_context(amount: u64) -> Vec<u8> {
-    format!("{RECOVERY_PREFIX}{amount}").into()
 }
 
 fn save(store: &mut Store, history: History) {

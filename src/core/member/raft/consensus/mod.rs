@@ -156,8 +156,7 @@ impl Consensus {
         if hard_state.commit > recovered.last_index {
             return Err(format!(
                 "the write-ahead log ends at entry {}, but entries up to {} were committed: the log was truncated or \
-                 belongs to another member; restore the member from a backup, or remove it from the cluster and add it \
-                 again",
+                 belongs to another member",
                 recovered.last_index, hard_state.commit
             ));
         }
