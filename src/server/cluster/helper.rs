@@ -188,7 +188,9 @@ impl Aid {
         let has_lost_data =
             node.newest(Clearance::MEMBER).known_damage() > 0 || node.upkeep.seen().files_lost.is_some();
         let damaged = has_lost_data.then_some((node.member_id, Condition::Damaged));
-        corrupt.map(|it| (it.member_id, Condition::Corrupt)).chain(damaged).collect()
+        let absent =
+            self.reconfigure.check(|checks| checks.unhealthy_voters()).into_iter().map(|id| (id, Condition::Absent));
+        corrupt.map(|it| (it.member_id, Condition::Corrupt)).chain(damaged).chain(absent).collect()
     }
 
     async fn find_at_its_urls(&self, plea: &Plea, applicant: &Applicant) -> Result<(), String> {

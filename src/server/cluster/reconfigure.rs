@@ -211,7 +211,7 @@ impl Reconfigure {
     }
 
     /// Runs a check on what this member knows now.
-    fn check<T>(&self, check: impl FnOnce(Checks) -> T) -> T {
+    pub(super) fn check<T>(&self, check: impl FnOnce(Checks) -> T) -> T {
         let membership = self.node.membership();
         let connected = |m: &Member| Some((m.id, self.transport.active_since(m.id)?.elapsed().as_millis() as u64));
         check(Checks {

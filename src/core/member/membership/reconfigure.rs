@@ -230,10 +230,18 @@ impl Checks<'_> {
         Ok(())
     }
 
+    /// The voters that the check of an addition does not count yet.
+    pub fn unhealthy_voters(&self) -> Vec<u64> {
+        self.membership.voters().map(|m| m.id).filter(|id| self.strict && !self.is_healthy(*id)).collect()
+    }
+
+    fn is_healthy(&self, id: u64) -> bool {
+        id == self.local || self.connected_ms.get(&id).is_some_and(|ms| *ms >= HEALTH_INTERVAL_MS)
+    }
+
     /// How many voters this member has been connected to for [`HEALTH_INTERVAL_MS`], itself included.
     fn healthy_voters(&self) -> usize {
-        let is_healthy = |id| self.connected_ms.get(&id).is_some_and(|ms| *ms >= HEALTH_INTERVAL_MS);
-        self.membership.voters().filter(|m| m.id == self.local || is_healthy(m.id)).count()
+        self.membership.voters().filter(|m| self.is_healthy(m.id)).count()
     }
 }
 

@@ -24,6 +24,8 @@ const PAUSE_MS: u64 = 250;
 const LONGEST_PAUSE_MS: u64 = 300_000;
 /// A member whose flags name nobody else waits so long for the dials of members that were added later.
 const CALLERS_MS: u64 = 3_000;
+/// Any other member waits so long for them before it bootstraps.
+const REDIAL_MS: u64 = 500;
 /// A member whose store may still open waits only so long for another one.
 const PATIENCE_MS: u64 = 30_000;
 
@@ -234,7 +236,7 @@ impl Patient {
         let action = match input {
             Input::Due if self.round.is_some() => None,
             Input::Due => self.survey(age_ms),
-            Input::Heard(heard) => self.hear(heard),
+            Input::Heard(heard) => self.hear(heard, age_ms),
             Input::Store(mut body) => Some(self.receive(&mut body)),
             Input::Verdict(verdict) => self.obey(verdict),
             Input::Declined(declined) => {
@@ -263,7 +265,7 @@ impl Patient {
         }
     }
 
-    fn hear(&mut self, answers: Vec<Heard>) -> Option<Action> {
+    fn hear(&mut self, answers: Vec<Heard>, age_ms: u64) -> Option<Action> {
         let Goal::Place { others } = &self.goal else {
             if let (Some(local), [Heard::Cluster { cluster_id, members, .. }]) = (self.local(), &answers[..])
                 && *cluster_id == local.cluster_id
@@ -282,6 +284,7 @@ impl Patient {
         self.urls.retain(|url| !self.search.applicant.peer_urls.contains(url));
         let heard = Vec::from_iter(others.iter().map(|(name, _)| name.clone()).zip(answers));
         match self.search.hear(&heard) {
+            Plan::Found if age_ms < REDIAL_MS => Some(Action::Pause { pause_ms: PAUSE_MS, why: Delay::Callers }),
             Plan::Found => Some(Action::End(Ok(Outcome::Bootstrap))),
             Plan::Enter(place) => Some(self.enter(place)),
             Plan::Wait(why) => Some(self.wait(why)),

@@ -14,7 +14,7 @@ pub enum Condition {
     Corrupt,
     /// Its disk is full.
     Full,
-    /// It does not answer, or has no leader.
+    /// It does not answer, has no leader, or has only just connected.
     Absent,
 }
 
@@ -36,7 +36,10 @@ pub fn check(voters: &[(String, Condition)], addition: Option<Addition>) -> Resu
     // etcd's check of an addition counts the new member as a voter that is down.
     let running = all - absent.len();
     if running <= (all + usize::from(addition.is_some() && all > 1)) / 2 {
-        return Err(format!("only {running} of the {all} voters that stay answer: start {} first", absent.join(", ")));
+        return Err(format!(
+            "only {running} of the {all} voters that stay are ready: start {} first, or wait",
+            absent.join(", ")
+        ));
     }
     if let Some(name) = named(Condition::Corrupt).first() {
         return Err(format!("{name} is reported as corrupt, and could pass its data on"));

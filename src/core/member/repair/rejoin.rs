@@ -120,7 +120,7 @@ pub struct Sponsor<'a> {
     /// The peers with which it has a connection.
     pub connected: &'a [u64],
     pub max_learners: u64,
-    /// The members that it knows to be damaged or corrupt, itself included.
+    /// The members that it knows to be in a worse condition, itself included.
     pub unsound: &'a [(u64, Condition)],
     pub store_bytes: u64,
 }
