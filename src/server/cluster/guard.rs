@@ -10,9 +10,9 @@ use lockstep_core::member::membership::border::{Border, Claim};
 use lockstep_core::member::membership::guard::{
     ASK_TIMEOUT_MS, Answer, Effect, Finding, ForeignCluster, Guard, Input, Local, judge,
 };
-use lockstep_core::member::membership::history::History;
 use lockstep_core::member::raft::Input as RaftInput;
-use lockstep_core::member::repair::with_doctor;
+use lockstep_core::member::repair::files::Files;
+use lockstep_core::member::repair::{Cause, with_doctor};
 use lockstep_core::ports::clock::Clock;
 use lockstep_host::net::dialer::Dialer;
 use lockstep_proto::raftpb::Message;
@@ -30,24 +30,20 @@ pub(crate) struct GuardDriver {
     /// A copy of [`Guard::is_open`], so that the messages to a confirmed member need no lock.
     is_open: AtomicBool,
     border: Mutex<Border>,
+    files: Files,
     node: Arc<Node>,
     clock: RealClock,
     fatal: Fatal,
 }
 
 impl GuardDriver {
-    pub(crate) fn new(
-        guard: Guard,
-        noted: Option<History>,
-        node: Arc<Node>,
-        clock: RealClock,
-        fatal: Fatal,
-    ) -> Arc<GuardDriver> {
+    pub(crate) fn new(guard: Guard, files: Files, node: Arc<Node>, clock: RealClock, fatal: Fatal) -> Arc<GuardDriver> {
         let is_open = AtomicBool::new(guard.is_open());
         Arc::new(GuardDriver {
             guard: Mutex::new(guard),
             is_open,
-            border: Mutex::new(Border::new(noted)),
+            border: Mutex::new(Border::new(files.history())),
+            files,
             node,
             clock,
             fatal,
@@ -89,11 +85,20 @@ impl GuardDriver {
 
     pub(crate) fn stranger_called(&self, peer: u64, theirs: &Claim) {
         if self.claim(peer).is_second_cluster(&self.node.membership(), theirs) {
-            (self.fatal)(format!(
+            self.exclude(format!(
                 "this member has bootstrapped a second cluster on an empty data directory: its former cluster still \
                  serves, and member {peer:x} calls it"
             ));
         }
+    }
+
+    /// Stops this member, and keeps its next process from voting.
+    fn exclude(&self, reason: String) {
+        let cause = Cause::of_exclusion(&self.node.status(), self.node.membership().history());
+        if let Some(Err(error)) = cause.and_then(|cause| cause.damage(&reason)).map(|it| self.files.set_damage(&it)) {
+            tracing::error!(%error, "failed to note that this member must not start again");
+        }
+        (self.fatal)(reason);
     }
 
     fn is_open(&self) -> bool {
@@ -113,7 +118,7 @@ impl GuardDriver {
                 Effect::Deliver(message) => admitted.push(*message),
                 Effect::Ask(peer) => drop(tokio::spawn(self.clone().ask(peer))),
                 Effect::WakeAfter { delay_ms } => drop(tokio::spawn(self.clone().wake_after(delay_ms))),
-                Effect::Stop(reason) => (self.fatal)(reason),
+                Effect::Stop(reason) => self.exclude(reason),
             }
         }
         admitted

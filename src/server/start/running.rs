@@ -176,7 +176,7 @@ impl Running {
         let local = Local { member_id: node.member_id, cluster_id: node.cluster_id };
         let guard = GuardDriver::new(
             Guard::new(local, &status, !remotes.is_empty()),
-            files.history(),
+            files.clone(),
             node.clone(),
             clock,
             excluded,

@@ -8,6 +8,9 @@ use std::sync::{Arc, OnceLock};
 use super::Part;
 use super::files::Damage;
 use crate::member::driver::Output;
+use crate::member::membership::guard::took_part;
+use crate::member::membership::history::History;
+use crate::member::raft::Status;
 use crate::mvcc::BadReads;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +28,11 @@ pub enum Cause {
 pub struct Diagnosis(Arc<OnceLock<Cause>>);
 
 impl Cause {
+    /// That of a member which the guard stops. If it has voted with other empty members, its next guard would be open.
+    pub fn of_exclusion(status: &Status, history: History) -> Option<Cause> {
+        (took_part(status) && !history.is_pending()).then_some(Cause::OldCopy)
+    }
+
     /// The note for the next process.
     pub fn damage(self, reason: &str) -> Option<Damage> {
         let part = match self {
