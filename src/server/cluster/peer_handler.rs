@@ -326,7 +326,7 @@ pub(crate) async fn follow_membership(node: Arc<Node>, transport: peer::Transpor
                 transport.remove_peer(id);
             });
         }
-        if now.history() != known.history() {
+        if now.history() != known.history() && known.members().next().is_some() {
             tracing::info!(history = now.history().shown(), "set the identity of this member's history");
             transport.review_peers();
         }

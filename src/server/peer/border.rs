@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use lockstep_core::member::membership::border::{Claim, Known};
 use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::membership::history::History;
@@ -11,40 +11,42 @@ use lockstep_core::member::repair::DOCTOR;
 use lockstep_host::net::dialer::Dialer;
 use tracing::error;
 
-use super::client::{RequestError, get_with};
+use super::client::{Link, RequestError, get_with, within};
 use super::http::Answer;
 use super::identity::{X_ETCD_CLUSTER_ID, X_SERVER_FROM, hex, hex_value, parse_hex, text};
 use super::remote::Remote;
-use super::{MAX_REMOTES, Shared, Transport};
+use super::{MAX_REMOTES, READ_TIMEOUT, Shared, Transport};
 
 const X_CLAIM: HeaderName = HeaderName::from_static("x-lockstep-history");
 /// Streams are dialled ten times a second, so a stranger that is silent for this long is gone.
 const MEMORY: Duration = Duration::from_secs(3);
 
-/// What the transport has seen of other members' histories.
-#[derive(Default)]
-pub(super) struct Seen {
-    /// From the last answer of each peer.
-    answers: BTreeMap<u64, History>,
-    strangers: BTreeMap<u64, (History, Instant)>,
-}
+/// By member ID, with the time of the last contact.
+pub(super) type Strangers = BTreeMap<u64, (History, Instant)>;
 
 impl Transport {
     /// The members of other histories that call this member, or answer at the URLs of its peers.
     pub(crate) fn strangers(&self) -> Vec<(u64, History)> {
-        let seen = self.shared.seen.lock();
-        let recent = seen.strangers.iter().filter(|(_, (_, at))| at.elapsed() < MEMORY);
+        let strangers = self.shared.strangers.lock();
+        let recent = strangers.iter().filter(|(_, (_, at))| at.elapsed() < MEMORY);
         recent.map(|(id, (history, _))| (*id, *history)).collect()
     }
 
-    /// This member's history has changed. Peers that turn out to be strangers lose their streams, and close their own
-    /// after the next dial.
+    /// This member's history has changed, so open streams may lead to strangers. These lose their streams, and close
+    /// their own after the next dial.
     pub(crate) fn review_peers(&self) {
-        let answers = self.shared.seen.lock().answers.clone();
-        for (id, theirs) in answers {
-            if self.shared.handler.claim(id).is_some_and(|own| own.history.differs(theirs)) {
-                self.shared.peer(id).inspect(|peer| peer.close_streams());
-            }
+        for peer in self.shared.peers.read().values().cloned() {
+            let shared = self.shared.clone();
+            self.shared.runtime.spawn(async move {
+                let asking = within(READ_TIMEOUT, "the answer", async {
+                    let mut link = Link::open(&shared.dialer, &peer.urls.pick().ok_or(RequestError::NoUrl)?).await?;
+                    let headers = shared.headers_for(peer.id());
+                    shared.meet_peer(&peer, &link.send(Method::GET, "/members", headers, Default::default()).await?)
+                });
+                if asking.await.is_err() {
+                    peer.close_streams();
+                }
+            });
         }
     }
 }
@@ -81,13 +83,12 @@ impl Shared {
         let theirs = claim_in(response.headers());
         let Some(own) = self.handler.answered(peer.id(), theirs.as_ref()) else { return Ok(()) };
         let history = theirs.unwrap_or_default().history;
-        self.seen.lock().answers.insert(peer.id(), history);
         let is_stranger = match response.status() {
             StatusCode::GONE | StatusCode::FORBIDDEN => !own.obeys_removal(theirs.as_ref()),
             _ => theirs.is_some_and(|theirs| own.is_stranger_to(&theirs)),
         };
         if !is_stranger {
-            self.seen.lock().strangers.remove(&peer.id());
+            self.strangers.lock().remove(&peer.id());
             return Ok(());
         }
         self.note_stranger(peer.id(), own.history, history);
@@ -100,7 +101,7 @@ impl Shared {
     }
 
     fn note_stranger(&self, id: u64, own: History, theirs: History) {
-        let strangers = &mut self.seen.lock().strangers;
+        let mut strangers = self.strangers.lock();
         strangers.retain(|_, (_, at)| at.elapsed() < MEMORY);
         if strangers.len() < MAX_REMOTES && strangers.insert(id, (theirs, Instant::now())).is_none() {
             error!(

@@ -265,7 +265,7 @@ struct Shared {
     leases: LeaseClient,
     relayed_transfers: Semaphore,
     helper: OnceLock<Weak<dyn repair::Helper>>,
-    seen: Mutex<border::Seen>,
+    strangers: Mutex<border::Strangers>,
     paused: AtomicBool,
     stopped: watch::Sender<bool>,
 }
@@ -296,7 +296,7 @@ impl Transport {
             timeouts: config.timeouts,
             peers: RwLock::default(),
             bodies: Semaphore::new(http::ALL_BODIES_BYTES),
-            seen: Mutex::default(),
+            strangers: Mutex::default(),
             paused: AtomicBool::new(false),
             stopped: watch::Sender::new(false),
         });
