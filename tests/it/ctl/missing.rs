@@ -92,7 +92,7 @@ fn the_line_names_only_missing_servers_and_hides_no_other_error() {
         ("lockstepctl", "endpoint health", "unix://a,unix://mute", "cannot connect to unix://a (", "dialing"),
         ("lockstepctl", "endpoint health", "unix://a,unix://mute", "unix://mute is unhealthy", "a is unhealthy"),
         ("lockstepctl", &restore, "unix://a", "Error: ", "cannot connect"),
-        ("lockstepctl", "cluster recover", "unix://a", "use `archive restore`", "cannot connect"),
+        ("lockstepctl", "cluster recover", "unix://a", "run `lockstepctl doctor`", "cannot connect"),
         ("lockstepctl", "get a --debug", "unix://a", "retrying of unary invoker failed", "cannot connect"),
         ("etcdctl", "get a", "unix://a", "retrying of unary invoker failed", "cannot connect"),
     ];
