@@ -84,6 +84,11 @@ fn episodes_find_what_real_clients_have_met() {
 }
 
 #[test]
+fn operators_expose_careless_automation() {
+    succeeds("hunt --id histories-mixed,stranger-removes,foreign-caller-ignored,old-copy-forgotten --starts 1");
+}
+
+#[test]
 fn the_record_of_an_episode_has_its_trace() {
     let Some(sim) = Sim::find() else { return };
     for subject in ["failover", "relays", "repair", "rejoin", "limits", "archive", "operators"] {

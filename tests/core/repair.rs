@@ -445,6 +445,7 @@ fn a_sponsor_replaces_only_a_member_that_is_gone() {
         (Applicant { token: Some("other".to_owned()), ..applicant(3) }, &[2], "--initial-cluster-token"),
         (Applicant { cluster_id: 8, ..damaged(3) }, &[2], "Refused"),
         (damaged(4), &[2, 3], "has been removed"),
+        (applicant(5), &[2], "only 2 of the 3 voters"),
         (damaged(3), &[2], "PutAside"),
     ] {
         let (verdict, membership) = sponsored(&applicant, connected);
@@ -454,7 +455,8 @@ fn a_sponsor_replaces_only_a_member_that_is_gone() {
     for (applicant, voters) in
         [(applicant(3), 2), (applicant(5), 3), (Applicant { stays_learner: true, ..applicant(3) }, 2)]
     {
-        let (Verdict::Enter(place), membership) = sponsored(&applicant, &[2]) else { panic!("{applicant:?}") };
+        let connected = &[2, 3][..voters - 1];
+        let (Verdict::Enter(place), membership) = sponsored(&applicant, connected) else { panic!("{applicant:?}") };
         let learner = membership.member(place.member_id).expect("it is listed");
         assert!(learner.is_learner && learner.id > 5 && membership.voters().count() == voters);
         assert_eq!(is_to_be_promoted(7, learner), !applicant.stays_learner);

@@ -306,7 +306,8 @@ impl Rejoin {
     /// Compares the sponsor's decision with the manual, also for an applicant with wrong flags.
     fn decide(&self, at: usize, applicant: &Applicant) -> Decision {
         let (peer, listed, now) = (&self.peers[at], self.listed(), Instant(self.now_ms));
-        let connected = &Vec::from_iter(listed.iter().filter(|_| self.seems_connected).map(|own| own.id));
+        let seeming = listed.as_ref().filter(|_| self.seems_connected).map(|own| own.id);
+        let connected = &Vec::from_iter(self.peers.iter().map(|peer| peer.id).chain(seeming));
         let (local, membership) = (Local { member_id: peer.id, cluster_id: CLUSTER }, &self.members.membership);
         let sponsor = Sponsor {
             local,
@@ -330,7 +331,7 @@ impl Rejoin {
         };
         let is_used_up = peer.clear_ms > self.now_ms + 5 * TEN_MINUTES_MS;
         let expected = match &listed {
-            _ if !self.has_quorum || !connected.is_empty() => "wait",
+            _ if !self.has_quorum || seeming.is_some() => "wait",
             None if applicant.has_files => "refuse",
             None => "add",
             Some(own) if !applicant.has_files && !self.have_run.contains(&own.id) => "enter",

@@ -66,10 +66,10 @@ pub(super) struct Truth {
 pub(super) struct Lineage {
     /// Empty, or restored.
     beginning: Past,
-    /// The first request that it has committed.
+    /// The first request that it has committed; empty if it was forced.
     first: Vec<u8>,
     /// The lineage that it descends from by force, or else its own index.
-    pub root: usize,
+    root: usize,
     /// Each write, with the number of those that were acknowledged before it.
     acknowledged: BTreeMap<u64, u64>,
     /// The IDs that have had its entries, and whether each has served clients.
@@ -143,9 +143,10 @@ impl Ledger {
 
     /// A leader has committed this request.
     pub(super) fn commits(&mut self, truth: &mut Truth, request: &[u8], witness: Option<u64>) {
+        // A single voter needs no message for its election.
+        self.votes(truth);
         if let Past::Of(_) = truth.past {
-            // A single voter needs no message for its election.
-            return self.votes(truth);
+            return;
         }
         let index = self.lineages.iter().position(|it| it.first == request).unwrap_or(self.lineages.len());
         if index == self.lineages.len() {
@@ -161,7 +162,7 @@ impl Ledger {
         self.copies(truth, &Past::Of(index));
     }
 
-    /// Consensus gets a message of a leader, which it will obey.
+    /// Consensus gets a message of a leader that has data, or acknowledges the entries of any leader.
     pub(super) fn follows(&mut self, truth: &Truth, leader: &Past) {
         self.demand_kin(truth, leader, "histories are merged", "follows a leader");
     }
@@ -197,14 +198,9 @@ impl Ledger {
         }
     }
 
-    /// The member stops because a peer calls it removed. Those that a forced cluster has left out must do that.
+    /// The member stops because a peer calls it removed.
     pub(super) fn is_dismissed(&mut self, truth: &Truth, by: &Past) {
-        let is_left_out = match (&truth.past, by) {
-            (Past::Of(own), Past::Of(by)) => self.lineages[*by].root == self.lineages[*own].root && self.is_forced(*by),
-            (own, Past::Of(by)) => self.lineages[*by].beginning == *own && self.is_forced(*by),
-            _ => false,
-        };
-        if !is_left_out && truth.past != Past::Empty && !self.is_kin(truth, by) {
+        if !self.is_left_out(&truth.past, by) && truth.past != Past::Empty && !self.is_kin(truth, by) {
             self.object("another history removes a member", "stops on the word of a member of another history");
         }
     }
@@ -257,8 +253,15 @@ impl Ledger {
         self.lineage(&truth.past).into_iter().for_each(|lineage| lineage.unseated.clear());
     }
 
-    pub(super) fn is_forced(&self, index: usize) -> bool {
-        self.lineages[index].first.is_empty()
+    /// Whether `by` is a forced cluster that must stop a member with this past. An unused restore of its snapshot looks
+    /// like a member that was late for its first start.
+    pub(super) fn is_left_out(&self, past: &Past, by: &Past) -> bool {
+        let Past::Of(index) = by else { return false };
+        let forced = Some(&self.lineages[*index]).filter(|lineage| lineage.first.is_empty());
+        forced.is_some_and(|forced| match past {
+            Past::Of(own) => own != index && self.lineages[*own].root == forced.root,
+            unused => *unused == forced.beginning,
+        })
     }
 
     fn demand_kin(&mut self, truth: &Truth, other: &Past, place: &'static str, deed: &str) {

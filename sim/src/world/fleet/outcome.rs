@@ -54,22 +54,15 @@ impl Fleet {
 
     fn idle_member(&self, index: usize) -> Option<(u64, &'static str)> {
         let (lineage, past) = (&self.ledger.lineages[index], Past::Of(index));
-        // A forced cluster stops those that it has left out.
-        let is_rival = |host: &Host| match host.volume.truth.past {
-            Past::Of(other) if other != index && host.is_enabled && self.ledger.is_forced(other) => {
-                self.ledger.lineages[other].root == lineage.root
-            }
-            _ => false,
-        };
         // Rows are not repaired here, so a leader that lacks values may be unable to send a snapshot.
-        let hinders = |host: &Host| is_rival(host) || host.volume.truth.lacks_values;
+        let lacks_values = self.hosts.values().any(|host| host.volume.truth.lacks_values);
         let is_fit = |member: &&Member| {
             let (host, truth) = self.hosts.get(&home(member)).map(|it| (it, &it.volume.truth)).expect("a machine");
             is_sound(host) && truth.past == past && truth.member_id == member.id
         };
         let (learners, voters): (Vec<_>, Vec<_>) = lineage.members.1.iter().partition(|member| member.is_learner);
         let (fit, unfit): (Vec<&Member>, Vec<_>) = voters.into_iter().partition(is_fit);
-        if fit.len() <= unfit.len() || lineage.has_amnesia || self.hosts.values().any(hinders) {
+        if fit.len() <= unfit.len() || lineage.has_amnesia || lacks_values || self.is_left_out(&past) {
             return None;
         }
         if let Some(at) = fit.into_iter().map(home).find(|at| !self.serves(*at)) {
@@ -90,7 +83,13 @@ impl Fleet {
         let is_unused = |host: &Host| is_sound(host) && matches!(host.volume.truth.past, Past::Restored(_));
         let unused = || self.hosts.iter().filter(|it| is_unused(it.1)).map(|(at, host)| (*at, &host.volume.truth.past));
         let is_majority = |past| 2 * unused().filter(|(_, other)| *other == past).count() as u64 > self.knobs.members;
-        unused().find(|(_, past)| is_majority(*past)).map(|(at, _)| (at, "a restored majority does not serve"))
+        unused()
+            .find(|(_, past)| is_majority(*past) && !self.is_left_out(past))
+            .map(|(at, _)| (at, "a restored majority does not serve"))
+    }
+
+    fn is_left_out(&self, past: &Past) -> bool {
+        self.hosts.values().any(|host| host.is_enabled && self.ledger.is_left_out(past, &host.volume.truth.past))
     }
 
     fn serves(&self, at: u64) -> bool {

@@ -13,6 +13,7 @@ use lockstep_proto::raftpb::MessageType::{MsgApp, MsgHeartbeat, MsgSnap};
 
 use super::Fleet;
 use super::host::{Process, Running, home};
+use super::ledger::Past;
 use crate::fault::change::peer_url;
 
 impl Fleet {
@@ -158,7 +159,9 @@ impl Fleet {
         let leads = matches!(message.r#type(), MsgApp | MsgHeartbeat | MsgSnap);
         if leads && message.term() >= self.running(at)?.status().term {
             let leader = self.hosts[&self.homes[&message.from()]].volume.truth.past.clone();
-            self.judge(at, |ledger, truth| ledger.follows(truth, &leader));
+            if leader != Past::Empty {
+                self.judge(at, |ledger, truth| ledger.follows(truth, &leader));
+            }
             self.running_mut(at)?.leader = leader;
         }
         let member = &mut self.running_mut(at)?.member;

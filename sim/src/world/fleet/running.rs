@@ -12,7 +12,7 @@ use lockstep_proto::raftpb::{EntryType, MessageType};
 
 use super::Fleet;
 use super::host::{Process, home};
-use super::ledger::writes_in;
+use super::ledger::{Past, writes_in};
 use crate::facts::BUG;
 use crate::fault::change::peer_url;
 use crate::member::Event;
@@ -125,9 +125,15 @@ impl Fleet {
         let running = self.running_mut(at)?;
         match event {
             Event::Send(message) => {
-                if matches!(message.r#type(), MessageType::MsgVote | MessageType::MsgVoteResp) && !message.reject() {
-                    self.judge(at, |ledger, truth| ledger.votes(truth));
-                }
+                let leader = running.leader.clone();
+                self.judge(at, |ledger, truth| match message.r#type() {
+                    _ if message.reject() => {}
+                    MessageType::MsgVote | MessageType::MsgVoteResp => ledger.votes(truth),
+                    MessageType::MsgAppResp if message.index() > 0 && leader == Past::Empty => {
+                        ledger.follows(truth, &leader)
+                    }
+                    _ => {}
+                });
                 self.messages.push((at, message));
             }
             Event::Committed(entries) => {
