@@ -40,9 +40,9 @@ impl Answers {
 
     /// Disconnects a member from its peers, and changes its fields.
     fn isolate(&mut self, at: usize, fields: Value) {
-        let mut page = self.pages[at].clone();
+        let (mut page, boots) = (self.pages[at].clone(), fields["waiting"].is_null());
         self.kill(at);
-        (0..3).for_each(|peer| page["members"][peer]["is_reachable"] = json!(false));
+        (0..3).for_each(|peer| page["members"][peer]["is_reachable"] = json!(peer == at && boots));
         page["leader_id"] = Value::Null;
         fields.as_object().expect("fields").iter().for_each(|(name, value)| page[name] = value.clone());
         self.pages[at] = page;
@@ -89,10 +89,11 @@ const CLUSTERS: &[Case<Answers>] = &[
     (|c| c.pages[1]["members"][2]["relayed_by"] = json!("a"), "warning quorum b", "link to c is dead, and a relays"),
     (|c| c.pages[2] = json!({ "cluster_id": "2", "member_id": "x" }), "critical quorum, warning access c", "Correct the endpoints"),
     (|c| c.isolate(2, json!({ "history": "7-0-0", "history_began": "restored", "revision": 99 })), "critical history", "UNDOES THE RESTORE OF c"),
-    (|c| c.isolate(2, json!({ "history": "1-3-0", "revision": 99 })), "critical history, critical quorum", "Make a new cluster of c"),
+    (|c| c.isolate(2, json!({ "history": "1-3-0", "applied_index": 8 })), "critical history, critical quorum", "Make a new cluster of c"),
     (|c| { c.kill(2); c.set_all("strangers", json!([{ "member_id": "c" }])) }, "critical history c", "--endpoints has its client URL"),
     (|c| { c.kill(2); c.isolate(1, json!({ "waiting": { "kind": "log" }, "last_index": 10 })) }, "critical quorum, critical damage b, warning quorum c", "lost for good: Salvage a new cluster from b"),
     (|c| { c.kill(2); c.isolate(1, json!({ "waiting": { "kind": "old-copy" } })) }, "critical quorum, critical damage b, warning quorum c", "after revision 7 that only b, c had"),
+    (|c| (1..3).for_each(|at| c.isolate(at, json!({ "waiting": { "kind": "log" }, "last_index": 0 }))), "critical quorum, critical damage b, critical damage c", "next step: Let b find out"),
     (|c| c.data.failed_reads = vec![("http://b".into(), "late".into())], "critical quorum b", "a read fails: late"),
     (|c| c.data.different = vec![("http://b".into(), "x".into())], "critical damage b", "Lost: Whatever only b has"),
     (|c| c.data.obstacle = Some("late".into()), "warning access", "not examined: hashes (late)"),

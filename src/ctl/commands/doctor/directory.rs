@@ -99,6 +99,9 @@ pub(super) fn judge(
     if own.is_intact() && view.rival_of(own).is_none() && view.is_removed(own) {
         found.plan(Critical, "quorum", &member, REMOVED);
     }
+    for other in &view.unrelated {
+        found.skip(other.name(), "everything", "it belongs to another cluster");
+    }
     if !view.serves() && facts.faults.iter().any(|fault| matches!(fault, Fault::Mixed(_))) {
         let step = Step::new(Kind::Manual, "Mount the --data-dir and the --wal-dir that belong together");
         return Some(Next::new("Find the log of this store".to_owned(), vec![step]));

@@ -155,7 +155,7 @@ impl Directory {
         self.history = membership.history();
         // A restored store gets its origin at its first boot.
         let is_restored = store.view().term() == 1 && membership.members().all(|member| member.client_urls.is_empty());
-        if is_restored && !self.history.is_pending() {
+        if is_restored && self.history.is_unknown() {
             self.history = History { origin: origin_of(&store.view())?, ..History::default() };
         }
         if self.member_id.is_some_and(|id| membership.is_removed(id)) {

@@ -165,7 +165,12 @@ impl Planner<'_> {
             return examine;
         }
         if silent.is_empty() {
-            return self.new_cluster();
+            // A member that has just begun to wait is still reading its files.
+            let is_reading = |it: &&Member| !it.is_stopped && !it.runs() && !it.is_empty() && it.status.last_index == 0;
+            let Some(name) = view.all().find(is_reading).map(Member::name) else { return self.new_cluster() };
+            let wait =
+                Next::new(format!("Let {name} find out how far its files go"), vec![Step::new(Kind::Wait, "Wait")]);
+            return wait.or(When::Lasts, "If it shows no position after some minutes", self.new_cluster());
         }
         let mut next = self.start(&silent);
         // A waiting member tells its position, so the copies can be compared if the others cannot start either. An
@@ -214,7 +219,8 @@ impl Planner<'_> {
         // An acknowledged write is at a majority, so it is at the source unless a majority cannot show its log.
         let shows_log =
             |member: &Member| member.status.last_index > 0 && !member.waits_as("old-copy") && member.aside.is_none();
-        let is_unknown = |listed: &&Listed| !copies().any(|it| it.is_in_place_of(listed) && shows_log(it));
+        let is_known = |member: &Member| shows_log(member) || member.runs() && std::ptr::eq(member, source);
+        let is_unknown = |listed: &&Listed| !copies().any(|it| it.is_in_place_of(listed) && is_known(it));
         let unknown = Vec::from_iter(view.voters().filter(is_unknown).map(Listed::name));
         if unknown.len() >= view.needed() || view.listed().is_empty() {
             let revision = source.revision();
@@ -252,7 +258,7 @@ impl Planner<'_> {
                 let what = if began == "restored" { "RESTORE" } else { "RECOVERY" };
                 loss.add(&format!("THIS UNDOES THE {what} OF {names}."));
             }
-            let source = if side.began() == "restored" { "the same file, or from a snapshot" } else { "a snapshot" };
+            let source = if side.began() == "restored" { "the same file, or the directory" } else { "the directory" };
             loss.add(&format!("To keep that history instead, restore all members from {source} of {names}."));
             loss.only_at.extend(side.0.iter().map(|member| member.name().to_owned()));
         }

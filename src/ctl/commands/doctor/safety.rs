@@ -135,8 +135,10 @@ fn voters(view: &View, found: &mut Findings) {
     let former = view.former_members();
     let mut text = format!("Voters: {voters}; the cluster survives {survives}.");
     if !former.is_empty() {
-        text +=
-            &format!(" --initial-cluster also names {}.", Vec::from_iter(former.iter().map(Listed::name)).join(", "));
+        text += &format!(
+            " --initial-cluster also names {}: correct it if that is outdated.",
+            Vec::from_iter(former.iter().map(Listed::name)).join(", ")
+        );
     }
     if view.is_too_small() {
         found.plan(Warning, "quorum", "", &text);

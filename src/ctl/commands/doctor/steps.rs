@@ -53,7 +53,9 @@ impl Steps<'_> {
     pub(super) fn replace(&self, patient: &Member) -> Vec<Step> {
         let (view, entry) = (self.view, self.view.entry_of(patient));
         let name = entry.map(|entry| &*entry.name).filter(|name| !name.is_empty()).unwrap_or(patient.name());
-        let urls = entry.map_or(patient.peer_urls(), |entry| &entry.peer_urls);
+        // The pages of earlier releases have no peer URLs.
+        let urls =
+            entry.map(|entry| &entry.peer_urls[..]).filter(|urls| !urls.is_empty()).unwrap_or(patient.peer_urls());
         let others = Vec::from_iter(view.listed().iter().filter(|it| entry.is_none_or(|entry| entry.id != it.id)));
         let are_others_sound = view.sound_voters().count() == others.len() && others.len() >= view.needed();
         let mut steps = Vec::new();
@@ -93,7 +95,7 @@ impl Steps<'_> {
             "--initial-cluster-state=existing".to_owned(),
             format!("--initial-cluster={}", Vec::from_iter(members).join(",")),
         ];
-        steps.push(match urls.is_empty() {
+        steps.push(match urls.is_empty() || others.iter().any(|other| other.peer_urls.is_empty()) {
             true => Step::start(name, Vec::new()).noting("It needs the settings that were printed"),
             false => Step::start(name, flags.into()),
         });

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use serde_json::{Map, Value};
 use tokio::time::{Instant, timeout};
 
-use super::facts::{Cluster, Listed, Member, Status};
+use super::facts::{Cluster, Listed, Member, Status, host};
 use crate::client::{Client, Log, Settings, connect};
 use crate::commands::top::ask;
 use crate::flags::Flags;
@@ -37,6 +37,16 @@ pub(super) async fn take(settings: &mut Settings, flags: &Flags) -> Cluster {
             let has_answered = |listed: &Listed| cluster.members.iter().any(|it| it.status.member_id == listed.id);
             if !has_answered(listed) && !asked.iter().chain(&unasked).any(|url| listed.is_at(url)) {
                 unasked.extend(listed.client_urls.first().map(|url| url.trim_end_matches('/').to_owned()));
+            }
+        }
+        // A restored member knows no client URLs, but the peers that it refuses may.
+        let refused = cluster.members.iter().flat_map(|member| {
+            member.status.members.iter().filter(|listed| listed.client_urls.is_empty() && member.refuses(&listed.id))
+        });
+        let unfound = refused.filter(|listed| !cluster.members.iter().any(|member| member.is_in_place_of(listed)));
+        for url in client_urls(settings, &Vec::from_iter(unfound.flat_map(|listed| listed.peer_urls.clone()))).await {
+            if !asked.iter().chain(&unasked).any(|known| host(known) == host(&url)) {
+                unasked.push(url);
             }
         }
         if unasked.is_empty() {

@@ -76,7 +76,8 @@ impl<'a> Side<'a> {
         let has_served = other.0.iter().any(|member| !member.history().is_pending());
         // The store of a member that has not booted may be far behind its log, or unreadable.
         let has_more = |it: &&Member| it.reach() > self.revision() || !it.runs() && it.last().1 > self.best().last().1;
-        let is_outvoted = other.serves() && other.0.len() < self.0.len();
+        let can_serve = other.serves() || other.best().status.members.len() == 1;
+        let is_outvoted = can_serve && other.0.len() < self.0.len();
         self.began() == "empty" && has_served && other.0.iter().any(has_more) && !is_outvoted
     }
 
@@ -105,7 +106,7 @@ impl<'a> View<'a> {
             sides.into_iter().partition(|it| it.is_related_to(&first));
         rivals.push(first);
         let rank = |side: &Side| {
-            let is_usurper = rivals.iter().any(|other| side.is_usurper_of(other));
+            let is_usurper = rivals.iter().any(|other| !std::ptr::eq(side, other) && side.is_usurper_of(other));
             (!is_usurper, side.serves(), side.0.len(), side.revision())
         };
         let kept = (0..rivals.len()).max_by_key(|at| rank(&rivals[*at]))?;
