@@ -158,7 +158,8 @@ pub fn boot(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config) -> Re
         let metadata = wal::Metadata { member_id: config.member_id, cluster_id: config.cluster_id };
         drop(Wal::create(wal_disk.clone(), &config.wal_dir, metadata, config.wal)?);
     }
-    if let Some(noted) = files.history().filter(|noted| noted.is_unrelated(history)) {
+    let is_outdated = |noted: &History| noted.is_pending() && history.is_inherited();
+    if let Some(noted) = files.history().filter(|noted| noted.is_unrelated(history) && !is_outdated(noted)) {
         check_restored_log(&files, history)?;
         let (log, store) = (noted.shown(), history.shown());
         return Err(Error::Raft(format!("the log is of history {log}, but the store is of history {store}; {DOCTOR}")));

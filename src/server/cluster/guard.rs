@@ -108,6 +108,9 @@ impl GuardDriver {
     /// Returns the messages to deliver, and carries out the other effects.
     fn step(self: &Arc<Self>, input: Input) -> Vec<Message> {
         let membership = self.node.membership();
+        if matches!(&input, Input::Message(message) if self.border.lock().disregards(&membership, message.from())) {
+            return Vec::new();
+        }
         let mut guard = self.guard.lock();
         let effects = guard.step(self.clock.now(), &membership, input);
         self.is_open.store(guard.is_open(), Ordering::Release);

@@ -73,7 +73,8 @@ impl<'a> Peers<'a> {
         let (cluster_id, history) = (self.cluster_id, border::history_in(headers));
         match text(headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex) {
             Some(other) if other != cluster_id => Err(RequestError::Incompatible(format!(
-                "cluster ID mismatch: the process at this URL belongs to cluster {other:x}, not {cluster_id:x}; {DOCTOR}"
+                "cluster ID mismatch: the process at this URL belongs to cluster {other:x}, not {cluster_id:x}; \
+                 {DOCTOR}"
             ))),
             _ if history.differs(self.history) => {
                 Err(RequestError::Incompatible(border::mismatch(self.history, history)))

@@ -82,8 +82,9 @@ pub(super) async fn serve(shared: &Shared, request: Request<Incoming>, rest: &st
             let Ok(_permit) = shared.relayed_transfers.try_acquire() else {
                 return Answer::refuse(StatusCode::SERVICE_UNAVAILABLE, "too many snapshots are being relayed");
             };
+            let headers = shared.headers_for(destination.id());
             tokio::select! {
-                answered = transfer(shared, shared.headers_for(destination.id()), &url, request.into_body()) => answered,
+                answered = transfer(shared, headers, &url, request.into_body()) => answered,
                 () = until_one_is_lost([origin, destination]) => Err(RequestError::TimedOut("an end of the transfer")),
             }
         }

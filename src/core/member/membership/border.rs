@@ -44,6 +44,8 @@ pub struct Border {
     /// The peers that were strangers while this member was unused. They stay so until their history changes, because
     /// this member's first vote comes before its seal.
     former: BTreeMap<u64, History>,
+    /// The last answer of each peer.
+    answers: BTreeMap<u64, Option<Claim>>,
 }
 
 impl Claim {
@@ -79,7 +81,7 @@ impl Claim {
     /// Evidence other than two identities: one store has a start that the other history has not seen.
     fn is_later_than(&self, other: &Claim) -> bool {
         let is_restored_again = self.is_unused && matches!(other.peer, Known::Started | Known::Removed);
-        let began_here = self.history.is_named() && self.history.seal != History::INHERITED.seal;
+        let began_here = self.history.is_named() && !self.history.is_inherited();
         let is_older_than_identities = other.has_run && other.history.is_unknown();
         is_restored_again || began_here && self.peer == Known::Unstarted && is_older_than_identities
     }
@@ -87,13 +89,13 @@ impl Claim {
 
 impl Border {
     pub fn new(noted: Option<History>) -> Border {
-        Border { noted: noted.unwrap_or_default(), former: BTreeMap::new() }
+        Border { noted: noted.unwrap_or_default(), ..Border::default() }
     }
 
     pub fn claim(&self, status: &Status, membership: &Membership, peer: u64) -> Claim {
         // A joining member applies the log from its beginning, which may be that of an earlier history.
         let is_listed = membership.member(status.id).is_some() || membership.is_removed(status.id);
-        let history = if is_listed { membership.history().or_later(self.noted) } else { self.noted };
+        let history = if is_listed { membership.history_with(self.noted) } else { self.noted };
         Claim {
             history,
             is_unused: history.is_pending() && !took_part(status) || self.former.contains_key(&peer),
@@ -108,8 +110,19 @@ impl Border {
         }
     }
 
+    /// Whether a member whose guard is closed drops this peer's messages. Empty initial members must not elect each
+    /// other while a restored one waits for their votes.
+    pub fn disregards(&self, membership: &Membership, peer: u64) -> bool {
+        let is_empty = |claim: &Claim| claim.history.is_unknown() && !claim.has_run;
+        membership.history().is_unknown()
+            && self.answers.get(&peer).is_some_and(|answer| answer.as_ref().is_some_and(is_empty))
+            && self.answers.values().flatten().any(|claim| claim.history.is_pending())
+            && !mutation!(EmptyOutvotesRestore)
+    }
+
     /// The process at a peer's URL has answered. Returns this member's claim, for the comparison.
     pub fn answered(&mut self, status: &Status, membership: &Membership, peer: u64, theirs: Option<&Claim>) -> Claim {
+        self.answers.insert(peer, theirs.copied());
         if self.former.get(&peer) != theirs.map(|claim| &claim.history) {
             self.former.remove(&peer);
         }

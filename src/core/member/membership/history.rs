@@ -62,6 +62,10 @@ impl History {
         self.origin != 0 && !self.is_named()
     }
 
+    pub fn is_inherited(self) -> bool {
+        self.seal == History::INHERITED.seal
+    }
+
     pub fn began_empty(self) -> bool {
         self.origin == EMPTY && self.recovery == 0
     }
@@ -85,7 +89,7 @@ impl History {
 
     /// Of two records of one member's history, the one that knows more.
     pub fn or_later(self, other: History) -> History {
-        let rank = |it: History| (it.is_named(), it.seal == History::INHERITED.seal, it.recovery, it.origin != 0);
+        let rank = |it: History| (it.is_named(), it.is_inherited(), it.recovery, it.origin != 0);
         if rank(other) > rank(self) { other } else { self }
     }
 
@@ -131,7 +135,13 @@ impl FromStr for History {
 
 impl Membership {
     pub fn history(&self) -> History {
-        self.history
+        self.history_with(History::default())
+    }
+
+    /// `noted` is the note beside the log, which may be ahead of the store.
+    pub(super) fn history_with(&self, noted: History) -> History {
+        // An etcd or an earlier release has published first. The cluster may inherit, whatever its origin is.
+        Some(self.history.or_later(noted)).filter(|it| !it.is_pending() || !self.has_served()).unwrap_or_default()
     }
 
     /// Adds this member's history to its publication.
@@ -227,9 +237,9 @@ pub fn origin_of(view: &View) -> Result<u64, Error> {
 
 /// The history of a store that is about to boot. A restored store gets its origin.
 pub(crate) fn at_boot(store: &mut Store) -> Result<History, Error> {
-    let (view, history) = (store.view(), History::load(store)?);
-    if view.term() != 1 || !history.is_unknown() || Membership::load(store)?.has_served() {
-        return Ok(history);
+    let (view, membership) = (store.view(), Membership::load(store)?);
+    if view.term() != 1 || !membership.history.is_unknown() || membership.has_served() {
+        return Ok(membership.history());
     }
     // A member with unreadable rows starts, to fetch them. It learns the origin from a publication.
     let restored = History { origin: origin_of(&view).unwrap_or(0), ..History::default() };

@@ -210,3 +210,28 @@ fn released_directories_gain_an_identity_and_do_not_spoil_a_restore() {
     cluster.set(0, "later", "");
     assert_restored(&cluster, &[0, 1]);
 }
+
+#[test]
+fn a_cluster_that_is_restored_in_the_middle_of_its_upgrade_stays_one() {
+    let Some(old) = oracle::released("a6aaed5c") else { return };
+    let new = Kind::Lockstepd.program().expect("lockstepd");
+    let mut cluster = Cluster::lockstep(3, &[]);
+    save(&cluster);
+    cluster.members.iter_mut().for_each(Process::kill);
+    (0..3).for_each(|i| restore(&mut cluster, i, "good.db", None));
+    for member in &mut cluster.members[..2] {
+        member.run_as(&old);
+        member.spawn();
+    }
+    cluster.members[..2].iter_mut().for_each(Process::wait_ready);
+    // Member 2 is down while the others inherit an identity.
+    for i in 0..2 {
+        cluster.members[i].terminate();
+        cluster.members[i].run_as(&new);
+        cluster.members[i].restart();
+        cluster.members[2].restart();
+        cluster.members[2].terminate();
+    }
+    cluster.members[2].restart();
+    await_history(&cluster, "inherited");
+}
