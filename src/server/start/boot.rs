@@ -44,13 +44,17 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
         disks.lock_log(config)?;
         repairs.blocking(|files| files.finish_putting_aside(), "putting the damaged files aside").await?;
     }
-    if let Some(damage) = files.damage() {
+    let forces = config.force_new_cluster && !is_force_left_over(repairs).await;
+    if let Some(reason) = files.divergence().filter(|_| !forces) {
+        return Err(with_doctor(format!("member/diverged.json keeps this member from starting: {reason}")).into());
+    }
+    if let Some(damage) = files.damage().filter(|_| !forces) {
         disks.lock_log(config)?;
         heed_note(repairs, damage).await?;
     }
     loop {
-        let error = match boot_once(repairs, disks).await? {
-            Ok(started) if config.force_new_cluster => return forget_note(repairs).await.map(|()| started),
+        let error = match boot_once(repairs, disks, forces).await? {
+            Ok(started) if forces => return forget_note(repairs).await.map(|()| started),
             Ok(started) => return Ok(started),
             Err(error) => error,
         };
@@ -61,12 +65,19 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
     }
 }
 
+async fn is_force_left_over(Repairs { files, dialer, .. }: &Repairs<'_>) -> bool {
+    let Some((history, noted)) = files.history().filter(|it| it.recovery > 0).zip(files.peers()) else { return false };
+    let heard = join_all(noted.peer_urls.chunks(1).map(|url| listen_to(dialer, url))).await;
+    let is_left_over = rejoin::is_force_left_over(history, &noted, &heard);
+    if is_left_over {
+        warn!("ignored --force-new-cluster, as the recovered cluster has a quorum: remove the flag, or stop its peers");
+    }
+    is_left_over
+}
+
 /// Acts on the note that the last process has left about damage.
 async fn heed_note(repairs: &Repairs<'_>, damage: Damage) -> Result<(), Error> {
     let (config, files, symptom) = (repairs.config, &repairs.files, Symptom::of_note(&damage));
-    if config.force_new_cluster {
-        return Ok(());
-    }
     if damage.forbids_boot() && wal::Wal::exists(&*files.wal_disk, &files.wal_dir).unwrap_or(true) {
         let reason = format!("this data directory is an old copy, and must not vote again ({})", damage.reason);
         // A repair would take the restored store aside with the former log.
@@ -85,7 +96,11 @@ async fn forget_note(repairs: &Repairs<'_>) -> Result<(), Error> {
     Ok(repairs.blocking(|files| files.forget_damage(), "removing the note about damage").await?)
 }
 
-async fn boot_once(repairs: &Repairs<'_>, disks: &mut Disks) -> Result<Result<Started, boot::Error>, Error> {
+async fn boot_once(
+    repairs: &Repairs<'_>,
+    disks: &mut Disks,
+    forces: bool,
+) -> Result<Result<Started, boot::Error>, Error> {
     let (config, dialer) = (repairs.config, repairs.dialer);
     let Files { disk, wal_disk, wal_dir } = repairs.files.clone();
     let is_new = !wal::Wal::exists(&*wal_disk, &wal_dir).map_err(|e| e.to_string())?;
@@ -97,7 +112,7 @@ async fn boot_once(repairs: &Repairs<'_>, disks: &mut Disks) -> Result<Result<St
         cluster_id: 0,
         initial_members: Vec::new(),
         joins: false,
-        force_new_cluster: config.force_new_cluster,
+        force_new_cluster: forces,
         wal_dir,
         wal: lockstep_host::datadir::log_options(!config.unsafe_no_fsync),
         store: mvcc::Options::default(),

@@ -259,7 +259,7 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         Some(stopped) => stopped,
         None => {
             member.peers.guard.published();
-            if is_forced {
+            if is_forced && node.membership().members().count() == 1 {
                 recovery::log_summary(&config, node);
             }
             let (name, urls) = (config.name.clone(), client_urls.clone());

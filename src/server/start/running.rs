@@ -15,6 +15,7 @@ use lockstep_core::member::membership::guard::{Guard, Local};
 use lockstep_core::member::membership::version::Version;
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Input;
+use lockstep_core::member::repair::Cause;
 use lockstep_core::member::repair::files::Files;
 use lockstep_core::member::repair::with_doctor;
 use lockstep_core::member::watch::Options as WatchOptions;
@@ -162,8 +163,13 @@ impl Running {
         let diagnosis = stages.consensus.diagnosis();
         let fatal = |message: &'static str| -> threads::Fatal {
             let (data_dir, owner, restart) = (data_dir.clone(), owner.clone(), restart.clone());
-            let (diagnosis, advice) = (diagnosis.clone(), Advice::new(config));
+            let (diagnosis, files, advice) = (diagnosis.clone(), files.clone(), Advice::new(config));
             Arc::new(move |reason: String| {
+                if diagnosis.cause() == Some(Cause::Diverged)
+                    && let Err(error) = files.set_divergence(&reason)
+                {
+                    warn!(%error, "failed to note that this member must not start again");
+                }
                 if let Some(damage) = diagnosis.cause().and_then(|cause| cause.damage(&reason)) {
                     restart(damage);
                 }
@@ -376,6 +382,7 @@ pub(super) fn settings(config: &Config) -> Arc<Settings> {
         max_learners: config.max_learners,
         auto_repair: config.auto_repair,
         auto_rejoin: config.auto_rejoin,
+        force_new_cluster: config.force_new_cluster && !config.is_forced_once,
         demands_certificates: rules(config).demands_certificates,
     })
 }

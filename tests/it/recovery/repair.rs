@@ -327,6 +327,9 @@ fn a_member_stops_and_keeps_its_files_if_the_others_have_lost_its_committed_entr
     cluster.members[1].spawn();
     assert_eq!(cluster.members[1].wait_end().code(), Some(1));
     assert!(cluster.members[1].log().contains("the other members have lost acknowledged writes"));
+    cluster.members[1].spawn();
+    assert_eq!(cluster.members[1].wait_end().code(), Some(1));
+    assert!(cluster.members[1].log().contains("diverged.json keeps this member from starting"));
     assert!(!cluster.members[1].data_dir.join("damaged").exists());
 }
 

@@ -41,7 +41,7 @@ impl Alarms {
         }
         for (key, _) in store.bucket_scan(Bucket::Alarm)? {
             let alarm = AlarmMember::decode(&*key)
-                .map_err(|e| StoreError::Storage(format!("an alarm cannot be decoded: {e}; restore the member")))?;
+                .map_err(|e| StoreError::Storage(format!("an alarm cannot be decoded: {e}")))?;
             raised.insert((alarm.alarm, alarm.member_id));
         }
         Ok(Alarms { raised })

@@ -132,9 +132,7 @@ impl ConsensusStage {
                 let reason = format!("{reason} (after a restore, stop all members of the former cluster)");
                 self.diagnosis.fatal(Some(Cause::FormerCluster), reason)
             }
-            Effect::Stop(reason) => {
-                self.diagnosis.fatal(self.consensus.lacks_acknowledged.then_some(Cause::OldCopy), reason)
-            }
+            Effect::Stop(reason) => self.diagnosis.fatal(self.consensus.cause, reason),
         })
     }
 }

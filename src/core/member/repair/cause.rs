@@ -21,6 +21,8 @@ pub enum Cause {
     FormerCluster,
     /// The log lacks entries that the member has acknowledged.
     OldCopy,
+    /// The leader lacks entries that this member has committed.
+    Diverged,
 }
 
 /// The cause of the first stop that has one. All stages of a member share it.
@@ -38,7 +40,7 @@ impl Cause {
         let part = match self {
             Cause::DamagedStore => Part::Store,
             Cause::OldCopy => Part::Log,
-            Cause::FormerCluster => return None,
+            Cause::FormerCluster | Cause::Diverged => return None,
         };
         Some(Damage { part, reason: reason.to_owned(), is_old_copy: self == Cause::OldCopy })
     }

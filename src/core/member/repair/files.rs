@@ -1,11 +1,12 @@
 //! What a repair keeps in the data directory. Each step can be repeated after a crash.
 //!
 //! ```text
-//! member/peers.json    who this member is and where its peers are, for when neither log nor store can tell
-//! member/damage.json   the last process has ended because of damage that a boot would not find
-//! member/history.json  the identity of the history; the log has a copy beside it
-//! member/aside         exists while log and store are being put aside
-//! damaged/member/      what the last repair has put aside; `lockstepctl salvage` can read it
+//! member/peers.json     who this member is and where its peers are, for when neither log nor store can tell
+//! member/history.json   the identity of the history; the log has a copy beside it
+//! member/damage.json    the last process has ended because of damage that a boot would not find
+//! member/diverged.json  the other members have lost writes that this one has
+//! member/aside          exists while log and store are being put aside
+//! damaged/member/       what the last repair has put aside; `lockstepctl salvage` can read it
 //! ```
 
 use std::io;
@@ -26,6 +27,7 @@ const MEMBER_DIR: &str = "member";
 const PEERS_PATH: &str = "member/peers.json";
 const DAMAGE_NAME: &str = "damage.json";
 const HISTORY_NAME: &str = "history.json";
+const DIVERGED_PATH: &str = "member/diverged.json";
 const MOVING_PATH: &str = "member/aside";
 const HEADROOM_BYTES: u64 = 128 << 20;
 const MOST_NOTE_BYTES: u64 = 1 << 20;
@@ -120,7 +122,17 @@ impl Files {
         if damage.is_old_copy && self.wal_dir != WAL_DIR { write(log_disk, &beside_log, damage) } else { Ok(()) }
     }
 
+    /// Why these files may be the last copy of acknowledged writes. A boot could lose them to the leader's snapshot.
+    pub fn divergence(&self) -> Option<String> {
+        read(&*self.disk, DIVERGED_PATH)
+    }
+
+    pub fn set_divergence(&self, reason: &str) -> io::Result<()> {
+        write(&*self.disk, DIVERGED_PATH, &reason)
+    }
+
     pub fn forget_damage(&self) -> io::Result<()> {
+        remove(&*self.disk, DIVERGED_PATH)?;
         self.places(DAMAGE_NAME).into_iter().try_for_each(|(disk, path)| remove(disk, &path))
     }
 

@@ -254,8 +254,8 @@ pub fn plan(applicant: &Applicant, founds: Option<u64>, heard: &[(String, Heard)
         }
         _ if listed.is_none() && founds.is_some() && is_meant_for_another(applicant, members, heard) => {
             Plan::Wait(format!(
-                "--initial-cluster describes a new cluster, but names a member of cluster {cluster_id:x}: correct it, or \
-             use --initial-cluster-state=existing to join that cluster"
+                "--initial-cluster describes a new cluster, but names a member of cluster {cluster_id:x}: correct it, \
+                 or use --initial-cluster-state=existing to join that cluster"
             ))
         }
         _ => Plan::Apply,
@@ -380,6 +380,20 @@ pub fn is_superseded(cluster_id: u64, own_history: History, own: &Member, heard:
     }
     let successor = members.iter().find(|member| member.id != own.id && member.peer_urls == own.peer_urls);
     *theirs == cluster_id && successor.is_some_and(|it| rejoined_ids(cluster_id, &it.peer_urls).any(|id| id == it.id))
+}
+
+/// Whether `--force-new-cluster` is left over from the recovery that began this history: with this member, a majority
+/// of its voters runs. `heard` has the answers at the noted peer URLs.
+pub fn is_force_left_over(own: History, noted: &Peers, heard: &[Heard]) -> bool {
+    let running = noted.peer_urls.iter().zip(heard).filter_map(|(url, heard)| match heard {
+        Heard::Cluster { members, history, .. } if *history == own && own.recovery > 0 => Some((url, members)),
+        _ => None,
+    });
+    let runs = |it: &&Member| it.id == noted.member_id || running.clone().any(|(url, _)| it.peer_urls.contains(url));
+    running.clone().any(|(_, members)| {
+        let voters = || members.iter().filter(|member| !member.is_learner);
+        2 * voters().filter(runs).count() > voters().count()
+    })
 }
 
 /// Whether a sponsor has added this member to become a voter. The ID says so, and outlasts the loss of any file.

@@ -89,3 +89,21 @@ fn damaged_files_make_way_on_a_disk_that_is_too_small_for_two_members() {
     assert!(!volume.path("damaged").join(STORE_PATH).exists());
     cluster.members[2].kill();
 }
+
+#[test]
+fn a_flag_that_is_left_over_from_a_recovery_does_not_split_the_cluster_again() {
+    let (mut cluster, _) = filled(&[REJOIN, LAX]);
+    cluster.members[0].kill();
+    cluster.members[1..].iter_mut().for_each(wipe);
+    cluster.members[0].add_flags(&["--force-new-cluster"]);
+    cluster.start_all();
+    await_whole(&mut cluster);
+    assert!(cluster.members[0].log().contains("New cluster: ID"));
+    for (n, stop) in [Process::kill, wipe].into_iter().enumerate() {
+        stop(&mut cluster.members[0]);
+        cluster.set(1, n.to_string(), "");
+        cluster.members[0].spawn();
+        await_whole(&mut cluster);
+        assert!(cluster.value(0, n.to_string()).is_some());
+    }
+}

@@ -58,6 +58,7 @@ use super::translate as tr;
 use super::wrong;
 use crate::member::fair::SMALL_BYTES;
 use crate::member::nonce::Nonce;
+use crate::member::repair::Cause;
 use crate::ports::clock::Instant;
 use crate::tunable::Tunable;
 use crate::wal::SnapshotMark;
@@ -124,8 +125,8 @@ pub struct Consensus {
     trial: Trial,
     is_damaged: bool,
     stopped: bool,
-    /// It has stopped because its log lacks entries that it has acknowledged.
-    pub(crate) lacks_acknowledged: bool,
+    /// Why this member has stopped, if the leader's log has shown that.
+    pub(crate) cause: Option<Cause>,
 }
 
 /// A `Ready` of raft-rs that is complete once its persist and all earlier ones are durable. Only then may `messages`
@@ -231,7 +232,7 @@ impl Consensus {
             trial: Trial::None,
             is_damaged: false,
             stopped: false,
-            lacks_acknowledged: false,
+            cause: None,
             config,
         };
         consensus.draw_election_timeout();
@@ -562,12 +563,13 @@ impl Consensus {
                      Keep this directory, which has these writes",
                     inbound.from
                 );
+                self.cause = Some(Cause::Diverged);
                 return self.stop(reason, effects);
             }
             MessageType::MsgHeartbeat
                 if inbound.term >= self.node.raft.term && inbound.commit > self.node.raft.raft_log.last_index() =>
             {
-                self.lacks_acknowledged = true;
+                self.cause = Some(Cause::OldCopy);
                 self.stop(
                     format!(
                         "leader {:x} says that this member has acknowledged entry {}, but its log ends at {}: was the \
