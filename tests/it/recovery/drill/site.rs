@@ -1,0 +1,248 @@
+//! A cluster, the writes that it has acknowledged, and the ways to break it.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+
+use lockstep::proto::etcdserverpb::{AlarmRequest, AlarmType, RangeRequest, alarm_request::AlarmAction};
+use lockstep_core::mvcc::Store;
+use lockstep_host::os::disk::RealDisk;
+
+use crate::util::client::Client;
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::ctl::Ctl;
+use crate::util::http::http_get;
+use crate::util::noise;
+use crate::util::request::{get, put};
+use crate::util::search::positions;
+use crate::util::wait::eventually;
+
+pub struct Site {
+    pub cluster: Cluster,
+    pub ctl: Ctl,
+    pub writes: Vec<Write>,
+    /// The members whose machines are lost for good.
+    pub gone: Vec<usize>,
+    has_users: bool,
+}
+
+pub struct Write {
+    pub key: &'static str,
+    pub value: Vec<u8>,
+    pub revision: i64,
+    /// The members whose files have it.
+    pub holders: Vec<usize>,
+}
+
+impl Site {
+    /// In `flags`, `%` is a shared folder, and `@` a path of the member's own. The keys are `first` and `second`.
+    pub fn new(size: usize, flags: &str) -> Site {
+        // The check would delay each change of the membership by 5 s. Some cases turn it on.
+        let mut cluster =
+            Cluster::prepare(Kind::Lockstepd, size, &["--strict-reconfig-check=false"]).expect("lockstepd");
+        let flags = flags.replace('%', &cluster.dir().to_string_lossy());
+        for member in &mut cluster.members {
+            let flags = flags.replace('@', &member.data_dir.with_extension("").to_string_lossy());
+            member.add_flags(&Vec::from_iter(flags.split_whitespace()));
+        }
+        cluster.start_all();
+        let ctl = Ctl::within(cluster.dir()).with("ETCDCTL_ENDPOINTS", &cluster.endpoints());
+        let mut site = Site { cluster, ctl, writes: Vec::new(), gone: Vec::new(), has_users: false };
+        site.write("first").write("second");
+        site
+    }
+
+    pub fn runs(&mut self, i: usize) -> bool {
+        let member = &mut self.cluster.members[i];
+        member.pid().is_some() && member.process().exit_status().is_none()
+    }
+
+    pub fn client(&self, i: usize) -> Client {
+        let mut client = self.cluster.client(i);
+        if self.has_users {
+            eventually("a login", || client.log_in("root", "secret"));
+        }
+        client
+    }
+
+    /// Returns when all running members have the key.
+    pub fn write(&mut self, key: &'static str) -> &mut Site {
+        let (holders, value) =
+            (Vec::from_iter((0..self.cluster.members.len()).filter(|i| self.runs(*i))), noise(2_000));
+        let answer = eventually("a put", || self.client(holders[0]).put(put(key, &value)));
+        for i in &holders {
+            let read = || self.client(*i).range(RangeRequest { serializable: true, ..get(key) });
+            eventually("the key has arrived", || read().is_ok_and(|answer| answer.count == 1));
+        }
+        self.writes.push(Write { key, value, revision: answer.header.expect("a header").revision, holders });
+        self
+    }
+
+    pub fn run(&mut self, line: &str) -> &mut Site {
+        eventually(line, || self.ctl.attempt(line));
+        self
+    }
+
+    /// The operator begins with the endpoint of one member.
+    pub fn know_only(&mut self, i: usize) -> &mut Site {
+        self.ctl = self.ctl.clone().with("ETCDCTL_ENDPOINTS", &self.cluster.members[i].client_url());
+        self
+    }
+
+    pub fn enable_users(&mut self) -> &mut Site {
+        self.run("user add root:secret").run("user grant-role root root").run("auth enable");
+        (self.has_users, self.ctl) = (true, self.ctl.clone().with("ETCDCTL_USER", "root:secret"));
+        self.write("guarded")
+    }
+
+    pub fn kill(&mut self, members: &[usize]) -> &mut Site {
+        members.iter().for_each(|i| self.cluster.members[*i].kill());
+        self
+    }
+
+    /// Unlike a kill, this leaves all keys in the store's file.
+    pub fn stop(&mut self, i: usize) -> &mut Site {
+        self.cluster.members[i].terminate();
+        self
+    }
+
+    pub fn start(&mut self, members: &[usize]) -> &mut Site {
+        self.kill(members);
+        members.iter().for_each(|i| self.cluster.members[*i].spawn());
+        for i in members {
+            let url = self.cluster.members[*i].client_url();
+            eventually("the member answers or exits", || !self.runs(*i) || http_get(&url, "/version").is_some());
+        }
+        self
+    }
+
+    pub fn await_exit(&mut self, i: usize) -> &mut Site {
+        self.cluster.members[i].wait_end();
+        self
+    }
+
+    /// Deletes the data directories, also under a running member.
+    pub fn delete(&mut self, members: &[usize]) -> &mut Site {
+        members.iter().for_each(|i| eventually("no directory", || fs::remove_dir_all(self.dir(*i))));
+        self.writes.iter_mut().for_each(|write| write.holders.retain(|i| !members.contains(i)));
+        self
+    }
+
+    pub fn wipe(&mut self, members: &[usize]) -> &mut Site {
+        self.kill(members).delete(members)
+    }
+
+    pub fn lose(&mut self, members: &[usize]) -> &mut Site {
+        self.gone.extend(members);
+        self.wipe(members)
+    }
+
+    /// Flips one bit of an early entry.
+    pub fn damage_log(&mut self, members: &[usize]) -> &mut Site {
+        for dir in members.iter().map(|i| self.dir(*i)) {
+            let log = Some(dir.with_extension("wal")).filter(|log| log.exists()).unwrap_or(dir.join("member/wal"));
+            self.overwrite(&log.join("0000000000000001.seg"), &[self.writes[0].value[0] ^ 1]);
+        }
+        self
+    }
+
+    /// Destroys the value of the key `first`.
+    pub fn damage_value(&mut self, i: usize) -> &mut Site {
+        self.overwrite(&self.dir(i).join("member/snap/db"), &[0; 32]);
+        self
+    }
+
+    pub fn destroy_store(&mut self, i: usize) -> &mut Site {
+        fs::write(self.dir(i).join("member/snap/db"), noise(8_192)).expect("the store");
+        self
+    }
+
+    /// Saves a snapshot, which is named after the last key.
+    pub fn save(&mut self) -> &mut Site {
+        let ctl = self.ctl.clone().with("ETCDCTL_ENDPOINTS", &self.cluster.members[0].client_url());
+        ctl.ok(&format!("snapshot save {}", self.writes.last().expect("a write").key));
+        self
+    }
+
+    /// Restores as the runbook does, with the token that the cluster had.
+    pub fn restore(&mut self, members: &[usize], file: &str) -> &mut Site {
+        self.wipe(members);
+        for i in members {
+            let wanted = ["--name", "--data-dir", "--initial-adv", "--initial-cluster=", "--initial-cluster-token"];
+            let mut flags = self.cluster.members[*i].args_mut().clone();
+            flags.retain(|flag| wanted.iter().any(|start| flag.starts_with(start)));
+            self.ctl.ok(&format!("snapshot restore {file} {}", flags.join(" ")));
+        }
+        let last = self.writes.iter().position(|write| write.key == file).expect("a snapshot");
+        self.writes[..=last].iter_mut().for_each(|write| write.holders.extend(members));
+        self
+    }
+
+    /// Puts an old copy of a follower's directory back, which the leader notices.
+    pub fn roll_back(&mut self) -> &mut Site {
+        let i = (self.cluster.leader() + 1) % 3;
+        let (dir, copy) = (self.dir(i), self.cluster.dir().join("copy"));
+        self.kill(&[i]);
+        assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("cp").success());
+        self.start(&[i]).write("late").write("later").wipe(&[i]);
+        fs::rename(copy, dir).expect("the copy");
+        self.start(&[i]).await_exit(i)
+    }
+
+    /// Gives a stopped member other keys, and leaves its history and its position in the log as they are.
+    pub fn falsify(&mut self, i: usize, change: fn(&mut Store)) -> &mut Site {
+        let disk = Arc::new(RealDisk::new(self.dir(i)).expect("the directory"));
+        let opened = Store::open(disk, "member/snap/db", Default::default());
+        let (mut store, mut backend) = opened.expect("the store");
+        backend.keep().expect("the store");
+        change(&mut store);
+        store.publish(store.consistent_index());
+        backend.commit(&store.seal().expect("a change")).expect("a commit");
+        self
+    }
+
+    pub fn remove(&mut self, i: usize) -> &mut Site {
+        let id = self.cluster.member_id(i);
+        self.stop(i).run(&format!("member remove {id:x}"))
+    }
+
+    /// Adds a learner, and does not start it.
+    pub fn add_learner(&mut self) -> &mut Site {
+        let i = self.cluster.newcomer(&Vec::from_iter(0..self.cluster.members.len()), &[]);
+        self.run(&format!("member add m{i} --learner --peer-urls={}", self.cluster.members[i].peer_url()))
+    }
+
+    pub fn fill(&mut self) -> &mut Site {
+        let (client, value) = (self.client(0), noise(300_000));
+        eventually("a refusal", || client.put(put("big", &value)).is_err_and(|why| why.message().contains("space")));
+        self
+    }
+
+    pub fn accuse(&mut self, i: usize) -> &mut Site {
+        let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Corrupt.into());
+        let request = AlarmRequest { action, alarm, member_id: self.cluster.member_id(i) };
+        eventually("an alarm", || self.client(0).alarm(request));
+        self
+    }
+
+    /// Waits until the archive in `%/archive` has all writes.
+    pub fn await_archive(&mut self) -> &mut Site {
+        let line = format!("archive status file://{}/archive", self.cluster.dir().display());
+        let end = format!(" to {}, ", self.writes.last().expect("a write").revision);
+        eventually("the archive is complete", || self.ctl.run(&line).stdout.contains(&end));
+        self
+    }
+
+    fn dir(&self, i: usize) -> PathBuf {
+        self.cluster.members[i].data_dir.clone()
+    }
+
+    fn overwrite(&self, path: &Path, bytes: &[u8]) {
+        let find = || positions(&fs::read(path).expect("the file"), &self.writes[0].value[..64]);
+        let places = eventually("the file has the value", || Some(find()).filter(|places| !places.is_empty()));
+        let file = fs::File::options().write(true).open(path).expect("the file");
+        places.into_iter().for_each(|at| file.write_all_at(bytes, at as u64).expect("the file"));
+    }
+}
