@@ -34,6 +34,16 @@ fn stale_flags_start_no_second_cluster() {
 }
 
 #[test]
+fn empty_members_that_start_first_wait_for_a_restored_one() {
+    let acts = "4s operator save 2\n5s operator wipe 1,3\n5s operator stop 2\n5s operator restore 2 from 2";
+    for seed in 1..=4 {
+        let head = format!("members 3\nuntil 12s\nknob replay_seed {seed}");
+        let trace = played(&format!("{head}\n{acts}\n6.3s operator start 2"));
+        assert_eq!(trace.matches("has published itself").count(), 6, "{trace}");
+    }
+}
+
+#[test]
 fn a_change_that_cannot_finish_does_not_begin() {
     check("7s standby 4; 9s unmount 1; 12s mount 1", "--max-learners (1) is reached");
     check("9s damage-values 1; 13s retain 1", "the data of m1 is damaged");

@@ -71,7 +71,9 @@ impl Fleet {
         let can_rejoin = |at: &u64| {
             let host = &self.hosts[at];
             let is_only_one = unfit.iter().all(|voter| home(voter) == *at);
-            let is_kin = [&Past::Empty, &past].contains(&&host.volume.truth.past);
+            // An image from before the first entry is refused, and has to be emptied.
+            let truth = &host.volume.truth;
+            let is_kin = truth.past == past || truth.past == Past::Empty && !truth.is_rolled_back;
             self.flags().auto_rejoin && is_available(host) && !host.forces && is_only_one && is_kin && !self.serves(*at)
         };
         let removed = lineage.unseated.iter().copied().find(can_rejoin);

@@ -79,6 +79,12 @@ impl Fleet {
     pub(super) fn tell_guard(&mut self, at: u64, input: guard::Input) -> Option<()> {
         let now = self.now;
         let running = self.running_mut(at)?;
+        if let guard::Input::Message(message) = &input
+            && !running.guard.is_open()
+            && running.border.disregards(running.membership(), message.from())
+        {
+            return None;
+        }
         for effect in running.guard.step(now, running.member.membership()?, input) {
             match effect {
                 Effect::Deliver(message) => self.deliver(at, message)?,

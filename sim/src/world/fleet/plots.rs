@@ -44,7 +44,7 @@ const PLOTS: &[&str] = &[
     // A forced cluster, whose flag may be left over.
     "0 isolate A; 2000 force A; 0 stop B,C; 2000 unforce|- A; 0 connect A; 0 unmount|wipe b; 0 add|start b; \
      5000 mount b; 0..3000 start B,C",
-    "0 isolate A; 2000 stop B,C; 0 force A; 0 connect A; 2000 unforce A; 0 unmount b; 0 start b; 3000 mount b",
+    "0 isolate A; 2000 stop B,C; 0 force A; 0 connect A; 2000 unforce A; 0 unmount B,C; 0 start B,C; 9000 mount b",
     "0 force A; 2000 wipe b; 0 add b; 5000 crash|unmount A; 5000 unforce A; 0 mount A",
     // Replacements and removals that may be unable to finish.
     "3000 standby N; 2000 unmount|damage-log A; 3000 mount A",
@@ -66,7 +66,9 @@ const STRAYS: &[&str] = &[
 /// Draws the acts, and makes the run last until they have had their effect.
 pub(in crate::world) fn draw(seed: u64, knobs: &mut Knobs) -> Vec<Event> {
     let random = &mut Random::new(seed, Purpose::Schedule);
-    let mut story = format!("{}; {}", random.pick(PRELUDES), random.pick(PLOTS));
+    // The plots take turns, also among the seeds that end in 0.
+    let first = PLOTS[((seed / 10 + seed % 10) % PLOTS.len() as u64) as usize];
+    let mut story = format!("{}; {first}", random.pick(PRELUDES));
     if random.permille(250) {
         story = format!("{story}; 1000..8000 -; {}", random.pick(PLOTS));
     }

@@ -68,6 +68,9 @@ impl Fleet {
         if let Some(damage) = cause.and_then(|cause| cause.damage(reason)) {
             self.flags().note(&self.hosts[&at].files(), &damage);
         }
+        if cause == Some(Cause::Diverged) {
+            let _ = self.hosts[&at].files().set_divergence(reason);
+        }
         self.host(at).volume.truth.is_shown_old |= cause == Some(Cause::OldCopy);
         self.exit(at, reason);
     }

@@ -94,7 +94,10 @@ impl Fleet {
             files.finish_putting_aside().map_err(|error| error.to_string())?;
         }
         let has_log = Wal::exists(&*files.wal_disk, WAL_DIR).unwrap_or(true);
-        if let Some(damage) = files.damage().filter(|_| !self.hosts[&at].forces) {
+        if let Some(reason) = files.divergence().filter(|_| !self.forces(at)) {
+            return Err(reason);
+        }
+        if let Some(damage) = files.damage().filter(|_| !self.forces(at)) {
             if damage.forbids_boot() && has_log || self.flags().cover(damage.part) && !damage.is_old_copy {
                 return self.repair(at, damage.part, Symptom::of_note(&damage), damage.reason);
             }
@@ -105,6 +108,15 @@ impl Fleet {
             false if self.flags().miss_log(&files) => self.repair(at, Part::Log, Symptom::BootFails, "no log".into()),
             false => self.identify(at, None),
         }
+    }
+
+    fn forces(&self, at: u64) -> bool {
+        let (host, files) = (&self.hosts[&at], self.hosts[&at].files());
+        host.forces
+            && !files.history().zip(files.peers()).is_some_and(|(history, noted)| {
+                let heard = Vec::from_iter(noted.peer_urls.iter().map(|url| self.listen(at, machine_at(url))));
+                rejoin::is_force_left_over(history, &noted, &heard)
+            })
     }
 
     fn repair(&mut self, at: u64, part: Part, symptom: Symptom, reason: String) -> Result<(), String> {
@@ -179,7 +191,7 @@ impl Fleet {
     }
 
     fn boot(&mut self, at: u64, entry: Option<Entry>) -> Result<(), String> {
-        let (files, forces) = (self.hosts[&at].files(), self.hosts[&at].forces && entry.is_none());
+        let (files, forces) = (self.hosts[&at].files(), self.forces(at) && entry.is_none());
         let owner = Wal::owner(&*files.wal_disk, WAL_DIR).ok();
         let (member_id, cluster_id) = owner.as_ref().map_or((0, 0), |owner| (owner.member_id, owner.cluster_id));
         let (local, initial_members, remotes) = match entry {
