@@ -207,6 +207,12 @@ impl Blocks {
         &*self.shared.file
     }
 
+    /// The file and its path, unless it lacks held writes or must no longer be accessed.
+    pub(super) fn settled(&self) -> Option<(Arc<dyn DiskFile>, String)> {
+        let is_settled = self.shared.held.read().is_none() && self.check().is_ok();
+        is_settled.then(|| (self.shared.file.clone(), self.shared.path.read().clone()))
+    }
+
     pub(super) fn poison(&self) -> &Poison {
         &self.shared.poison
     }

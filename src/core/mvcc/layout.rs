@@ -92,13 +92,17 @@ impl StoreFile {
         Ok(file)
     }
 
+    pub(super) fn header(&self) -> Vec<u8> {
+        self.header.lock().clone()
+    }
+
     pub(super) fn is_shared(&self) -> bool {
         self.layout.read().is_some()
     }
 
     /// Migrates the file to format 3. The write of the first sector decides, so a crash leaves one format or the other.
     pub(super) fn share(&self) -> io::Result<()> {
-        let header = self.header.lock().clone();
+        let header = self.header();
         assert!(!header.is_empty(), "redb writes its header when it opens a file");
         self.blocks.write(SECTOR_BYTES as u64, &header)?;
         self.blocks.sync_data()?;

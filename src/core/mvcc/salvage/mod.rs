@@ -3,6 +3,7 @@
 //! Each byte that is returned has passed a checksum. An invalid page leaves a [`Hole`], whose bounds are known from the
 //! page above it. An invalid packed row leaves its [`Head`]. The one exception is [`Commit::for_each_loose_row`].
 
+mod live;
 mod search;
 mod tree;
 
@@ -16,6 +17,8 @@ use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
 use zstd::zstd_safe::{DCtx, DDict};
 
+#[doc(hidden)]
+pub use self::live::{Checked, FileCheck};
 use self::search::Search;
 use self::tree::{Item, Node, Pages, Tree};
 use super::backend::{FORMAT, META_CONSISTENT_INDEX, META_FINISHED_COMPACT, META_SCHEDULED_COMPACT, OpenError};

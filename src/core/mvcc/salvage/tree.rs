@@ -29,6 +29,10 @@ use crate::ports::disk::{DiskFile, read_with_retry};
 const REDB_FORMAT: u8 = 3;
 /// The offsets of the commit slots in redb's header.
 const SLOTS_AT: [u64; 2] = [64, 192];
+/// Its lowest bit selects the slot of the last commit.
+const PRIMARY_AT: usize = 9;
+/// The number of full regions, and that of the pages behind them.
+const LENGTH_AT: [usize; 2] = [24, 28];
 const SLOT_BYTES: u64 = 128;
 const SLOT_CHECKSUM_AT: usize = 112;
 /// A page's number has its index and its region in 20 bits each, and the logarithm of its size in the highest 5.
@@ -105,6 +109,28 @@ impl Pages {
         Ok(pages)
     }
 
+    /// Corrects and searches nothing. Fails if a start would not find the transaction `commit`, or a later one.
+    pub(super) fn in_use(file: Arc<dyn DiskFile>, commit: u64) -> Result<Pages, &'static str> {
+        const INVALID: &str = "its header is unreadable";
+        let mut sectors = [[0; SECTOR_BYTES]; 2];
+        read_with_retry(&*file, 0, sectors.as_flattened_mut()).map_err(|_| INVALID)?;
+        let (len, is_shared) = (file.len().map_err(|_| INVALID)?, sectors[0].starts_with(MAGIC));
+        let header = &sectors[usize::from(is_shared)];
+        if Tree::primary(header).ok_or(INVALID)?.0 < commit {
+            return Err("it was overwritten with an earlier state");
+        }
+        let [regions, pages] = LENGTH_AT.map(|at| u64::from(array(header, at).map_or(0, u32::from_le_bytes)));
+        let extents = if is_shared {
+            Layout::decode(&sectors[0], "").map_err(|_| INVALID)?.extents
+        } else if len < (regions * REGION_BYTES).saturating_add((1 + pages) * BLOCK_BYTES) {
+            return Err("it is truncated");
+        } else {
+            Vec::from_iter(Some(0..len))
+        };
+        let corrector = Corrector::with_budget(0);
+        Ok(Pages { file, len, extents, corrector, search: OnceCell::new(), corrects: Cell::new(false) })
+    }
+
     pub(super) fn search(&self) -> &Search {
         self.search.get_or_init(|| Search::of(self))
     }
@@ -128,8 +154,6 @@ impl Pages {
 
     /// The trees of tables in the valid commit slots, the newest first. The header is in the first or second sector.
     pub(super) fn commits(&self, path: &str) -> Result<Vec<Tree>, OpenError> {
-        let is_slot =
-            |slot: &[u8]| XxHash3_128::oneshot(&slot[..SLOT_CHECKSUM_AT]).to_le_bytes() == slot[SLOT_CHECKSUM_AT..];
         let mut commits: Vec<(Option<u64>, Tree)> = Vec::new();
         for at in SLOTS_AT.into_iter().flat_map(|at| [at, at + SECTOR_BYTES as u64]) {
             let Some(mut slot) = self.read(at, SLOT_BYTES) else { continue };
@@ -150,6 +174,17 @@ impl Pages {
 
     /// Calls `f` with the entries of a tree and its holes, in order.
     pub(super) fn walk<E>(&self, tree: Tree, f: &mut impl FnMut(Item<'_>) -> Result<(), E>) -> Result<(), E> {
+        self.walk_after(tree, None, f)
+    }
+
+    /// Skips the pages that have no key above `after`.
+    pub(super) fn walk_after<E>(
+        &self,
+        tree: Tree,
+        after: Option<&[u8]>,
+        f: &mut impl FnMut(Item<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let is_wanted = |bounds: &Bounds| bounds.up_to.is_none() || bounds.up_to.as_deref() > after;
         let mut stack = Vec::from_iter(tree.root.map(|root| (root, Bounds { depth: 1, ..Bounds::default() })));
         while let Some((pointer, bounds)) = stack.pop() {
             let page = self.page(pointer, tree.key_width).filter(|_| bounds.depth <= MOST_DEPTH).unwrap_or_default();
@@ -157,7 +192,7 @@ impl Pages {
             if let Some(pairs) = node.as_ref().and_then(Node::pairs) {
                 pairs.into_iter().try_for_each(|(key, value)| f(Item::Pair(key, value)))?;
             } else if let Some(children) = node.and_then(|node| node.children(&bounds)) {
-                stack.extend(children.into_iter().rev());
+                stack.extend(children.into_iter().rev().filter(|(_, bounds)| is_wanted(bounds)));
             } else {
                 f(Item::Hole(bounds))?;
             }
@@ -203,6 +238,13 @@ impl Tree {
     /// The tree below a page of a [`Search`]. Its length is unknown.
     pub(super) fn found(checksum: u128, key_width: Option<usize>) -> Tree {
         Tree { root: Some(Pointer { page: 0, checksum }), key_width, len: 0 }
+    }
+
+    /// The transaction and the tree of tables of the last commit in redb's header.
+    pub(super) fn primary(header: &[u8]) -> Option<(u64, Tree)> {
+        let at = SLOTS_AT[usize::from(header.get(PRIMARY_AT)? & 1)] as usize;
+        let slot = header.get(at..at + SLOT_BYTES as usize).filter(|slot| is_store(header) && is_slot(slot))?;
+        Some((u64::from_le_bytes(array(slot, 104)?), Tree::at(slot, 1, 8)?))
     }
 
     /// The tree that a value in the tree of tables describes.
@@ -295,6 +337,10 @@ impl<'a> Node<'a> {
     fn offset(&self, at: usize) -> Option<usize> {
         array(self.bytes, at).map(|bytes| u32::from_le_bytes(bytes) as usize)
     }
+}
+
+fn is_slot(slot: &[u8]) -> bool {
+    XxHash3_128::oneshot(&slot[..SLOT_CHECKSUM_AT]).to_le_bytes() == slot[SLOT_CHECKSUM_AT..]
 }
 
 fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {

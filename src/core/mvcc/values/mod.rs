@@ -136,6 +136,7 @@ impl Values {
         let dictionaries = self.dictionaries.known.clone();
         Source {
             file: self.file.blocks.clone(),
+            header: self.file.header(),
             dictionaries,
             saved_bytes: self.saved_bytes,
             hot: self.hot.clone(),

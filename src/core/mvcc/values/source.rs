@@ -20,7 +20,9 @@ thread_local! {
 
 /// The values of one commit. Their blocks are not reused while this exists.
 pub(in crate::mvcc) struct Source {
-    pub(super) file: Blocks,
+    pub file: Blocks,
+    /// redb's header after this commit.
+    pub header: Vec<u8>,
     pub dictionaries: Known,
     /// How much smaller the packed rows are, with their stubs, than the rows themselves.
     pub saved_bytes: i64,
