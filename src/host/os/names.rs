@@ -27,10 +27,18 @@ struct Name {
     file: Weak<File>,
 }
 
+/// A path that no longer leads to its open file.
+#[derive(Debug)]
+pub struct Lost {
+    pub path: PathBuf,
+    /// Another file is there. It may be the right one, as after a late mount or a restore.
+    pub is_replaced: bool,
+}
+
 impl Names {
     /// Returns a path that matters, and no longer leads to its file. Until a later call finds none, the disks refuse
     /// to open, rename and remove files: what is at their paths now belongs to somebody else.
-    pub fn find_lost(&self, matters: impl Fn(&Path) -> bool) -> Option<PathBuf> {
+    pub fn find_lost(&self, matters: impl Fn(&Path) -> bool) -> Option<Lost> {
         let mut suspects = self.open.lock().clone();
         suspects.retain(|name| matters(&name.path) && name.is_lost());
         if !suspects.is_empty() {
@@ -38,9 +46,11 @@ impl Names {
         }
         // In this order: this process takes a name off the list before it changes the name.
         let is_listed = |name| self.open.lock().iter().any(|listed| Arc::ptr_eq(listed, name));
-        let lost = suspects.iter().find(|name| name.is_lost() && is_listed(name));
+        let lost = suspects.iter().filter(|name| name.is_lost() && is_listed(name));
+        let lost = lost.map(|name| Lost { path: name.path.clone(), is_replaced: name.path.exists() });
+        let lost = lost.min_by_key(|lost| !lost.is_replaced);
         self.is_lost.store(lost.is_some(), Ordering::Relaxed);
-        lost.map(|name| name.path.clone())
+        lost
     }
 
     /// The result of the last [`Names::find_lost`].

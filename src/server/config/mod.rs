@@ -94,6 +94,8 @@ pub struct Config {
     /// `--force-new-cluster-bump-amount`
     pub(crate) bump_amount: u64,
     pub force_new_cluster: bool,
+    /// `cluster recover` has set `force_new_cluster`, for this process only.
+    pub(crate) is_forced_once: bool,
     pub heartbeat_ms: u64,
     pub election_ms: u64,
     pub snapshot_count: u64,
@@ -364,6 +366,7 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
         auto_rejoin: flags.bool("auto-rejoin"),
         bump_amount: flags.u64("force-new-cluster-bump-amount"),
         force_new_cluster: flags.bool("force-new-cluster"),
+        is_forced_once: false,
         heartbeat_ms: flags.u64("heartbeat-interval"),
         election_ms: flags.u64("election-timeout"),
         snapshot_count: flags.u64("snapshot-count"),

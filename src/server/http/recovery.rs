@@ -147,7 +147,7 @@ async fn describe(State(recovery): State<Arc<Recovery>>, request: Parts) -> Resp
     if shows_facts {
         node.upkeep.looks.ask(LOOK_LIMIT).await;
         if !query_values(request.uri.query(), "verify").is_empty() {
-            node.upkeep.log_passes.ask(VERIFY_LIMIT).await;
+            tokio::join!(node.upkeep.log_passes.ask(VERIFY_LIMIT), node.upkeep.store_passes.ask(VERIFY_LIMIT));
         }
     }
     let last = run_blocking(move || {
@@ -179,7 +179,7 @@ async fn describe(State(recovery): State<Arc<Recovery>>, request: Parts) -> Resp
         revision: view.rev(),
         idle_ms: applied_ms.map_or(0, |applied_ms| time::unix_ms().saturating_sub(applied_ms)),
         members: members(&membership),
-        is_corrupt: has_alarm || view.known_damage() > 0 || facts.log_damage.is_some() || facts.files_lost.is_some(),
+        is_corrupt: has_alarm || view.known_damage() > 0 || node.upkeep.prevents_restart(),
         is_leaving,
         facts: shows_facts.then_some(facts),
         archive: is_root.then_some(&recovery.archive_settings),
@@ -208,7 +208,7 @@ async fn order(State(recovery): State<Arc<Recovery>>, RawQuery(query): RawQuery)
         Some(_) if recovery.is_leaving().await => {
             return refuse(StatusCode::CONFLICT, &with_doctor("its log ends its own membership"));
         }
-        Some(_) if node.upkeep.has_lost_files() || node.upkeep.seen().log_damage.is_some() => {
+        Some(_) if node.upkeep.prevents_restart() => {
             return refuse(StatusCode::CONFLICT, &with_doctor("its files are lost or damaged, so it cannot restart"));
         }
         Some(amount) => {

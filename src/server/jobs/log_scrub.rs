@@ -16,9 +16,9 @@ use crate::node::{Clearance, Node};
 use crate::pool::blocking::run_blocking;
 use crate::telemetry::repairs::Repair;
 
-const STEP_PAUSE: Duration = Duration::from_millis(STEP_PAUSE_MS);
+pub(super) const STEP_PAUSE: Duration = Duration::from_millis(STEP_PAUSE_MS);
 /// After a pass, a request for the next one waits so many times as long as the pass has taken.
-const REST_FACTOR: u32 = 4;
+pub(super) const REST_FACTOR: u32 = 4;
 const RELEASE_ATTEMPTS: usize = 20;
 const RELEASE_PAUSE: Duration = Duration::from_millis(300);
 
@@ -64,8 +64,9 @@ async fn verify(log: Reader) -> Option<Verifier> {
 async fn release(node: &Node, damaged: &Damaged) -> bool {
     for _ in 0..RELEASE_ATTEMPTS {
         let (status, seen) = (node.status(), node.upkeep.seen());
-        let is_safe =
-            seen.files_lost.is_none() && may_release_damage(&node.newest(Clearance::MEMBER), seen.free_bytes[1]);
+        let is_safe = seen.files_lost.is_none()
+            && seen.store_damage.is_none()
+            && may_release_damage(&node.newest(Clearance::MEMBER), seen.free_bytes[1]);
         if damaged.is_released() || !is_safe || status.leader == 0 {
             break;
         }

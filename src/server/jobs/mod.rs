@@ -10,7 +10,7 @@
 //! backups       takes scheduled backups
 //! corruption    compares hashes between members
 //! routine       carries out the actions of quota, compactor and corruption
-//! scrub         verifies the store's rows
+//! scrub         verifies the store's file and rows
 //! log_scrub     verifies the log, and releases a damaged segment
 //! upkeep        notices deleted files and a lost quorum, and keeps the times of repairs
 //! mend          fetches unreadable rows from peers

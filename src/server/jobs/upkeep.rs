@@ -14,7 +14,7 @@ use tracing::{error, info, warn};
 
 use crate::node::Node;
 use crate::node::threads::Fatal;
-use crate::node::upkeep::Settings;
+use crate::node::upkeep::{Seen, Settings};
 use crate::peer::Transport;
 use crate::pool::beat;
 use crate::pool::blocking::run_blocking;
@@ -28,7 +28,7 @@ const LEADERLESS_WARNING: Duration = Duration::from_secs(15);
 /// Runs until the member stops.
 pub(crate) async fn run(node: Arc<Node>, settings: Arc<Settings>, transport: Transport, log: wal::Reader, exit: Fatal) {
     let mut note = Note::new(Path::new(&settings.data_dir));
-    let (mut was_lost, mut led, mut warning) = (false, Instant::now(), LEADERLESS_WARNING);
+    let (mut was_lost, mut led, mut warning) = (None, Instant::now(), LEADERLESS_WARNING);
     while !node.is_stopping() {
         let (began, own, settings) = (Instant::now(), node.clone(), settings.clone());
         let look = run_blocking(move || {
@@ -44,15 +44,23 @@ pub(crate) async fn run(node: Arc<Node>, settings: Arc<Settings>, transport: Tra
         node.upkeep.note(|seen| (seen.free_bytes, seen.strangers) = (free_bytes, strangers));
         node.upkeep.looks.end(began);
 
-        let lost = node.upkeep.seen().files_lost;
-        match (std::mem::replace(&mut was_lost, lost.is_some()), lost) {
-            (false, Some(error)) => error!(
+        let Seen { files_lost, are_files_replaced, .. } = node.upkeep.seen();
+        let lost = files_lost.is_some().then_some(are_files_replaced);
+        let is_news = std::mem::replace(&mut was_lost, lost) != lost;
+        match (is_news, files_lost) {
+            (true, Some(error)) if are_files_replaced => error!(
+                error,
+                advice = DOCTOR,
+                "this member's files were replaced, and it refuses writes; a restart uses those that are there now: \
+                 keep them, and save a snapshot before you stop it"
+            ),
+            (true, Some(error)) => error!(
                 error,
                 advice = DOCTOR,
                 "this member has lost its files, and refuses writes; do not stop it: it may have the last copy"
             ),
             // By now, peers that have lost their files at the same time have noticed it, too.
-            (true, Some(error)) => withdraw(&node, &log, || exit(error)),
+            (false, Some(error)) => withdraw(&node, &log, || exit(error)),
             (true, None) => info!("the files of this member are back"),
             (false, None) => {}
         }

@@ -1,4 +1,4 @@
-//! What the jobs `upkeep` and `log_scrub` have last seen, and how a page has them look again.
+//! What the jobs `upkeep`, `scrub` and `log_scrub` have last seen, and how a page has them look again.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,17 +20,22 @@ pub(crate) struct Upkeep {
     seen: Mutex<Seen>,
     pub looks: Rounds,
     pub log_passes: Rounds,
+    pub store_passes: Rounds,
 }
 
 #[derive(Clone)]
 pub(crate) struct Seen {
     pub files_lost: Option<String>,
+    pub are_files_replaced: bool,
     /// On the disks of the store and of the log.
     pub free_bytes: [Option<u64>; 2],
     pub strangers: usize,
     pub log_damage: Option<String>,
     /// When the last complete pass began. The boot counts as one.
     pub log_verified: Instant,
+    /// Damage in the store's file, which reads from the cache do not meet.
+    pub store_damage: Option<String>,
+    pub store_verified: Option<Instant>,
 }
 
 /// The rounds of a job. Requests share a round, so their number does not add to the work.
@@ -53,6 +58,7 @@ pub(crate) struct Settings {
     pub max_learners: u64,
     pub auto_repair: bool,
     pub auto_rejoin: bool,
+    pub force_new_cluster: bool,
     #[serde(skip)]
     pub demands_certificates: bool,
 }
@@ -68,9 +74,23 @@ impl Settings {
 
 impl Upkeep {
     pub(crate) fn new(names: Arc<Names>) -> Upkeep {
-        let log_verified = Instant::now();
-        let seen = Seen { files_lost: None, free_bytes: [None; 2], strangers: 0, log_damage: None, log_verified };
-        Upkeep { names, seen: Mutex::new(seen), looks: Rounds::default(), log_passes: Rounds::default() }
+        let seen = Seen {
+            files_lost: None,
+            are_files_replaced: false,
+            free_bytes: [None; 2],
+            strangers: 0,
+            log_damage: None,
+            log_verified: Instant::now(),
+            store_damage: None,
+            store_verified: None,
+        };
+        Upkeep {
+            names,
+            seen: Mutex::new(seen),
+            looks: Rounds::default(),
+            log_passes: Rounds::default(),
+            store_passes: Rounds::default(),
+        }
     }
 
     pub(crate) fn seen(&self) -> Seen {
@@ -85,11 +105,20 @@ impl Upkeep {
         self.names.is_lost()
     }
 
+    /// Whether the next boot would miss its files, or refuse them.
+    pub(crate) fn prevents_restart(&self) -> bool {
+        let seen = self.seen.lock();
+        self.has_lost_files() || seen.log_damage.is_some() || seen.store_damage.is_some()
+    }
+
     /// Checks that the store and the segments of the log are at their paths. Blocks.
     pub(crate) fn look_for_files(&self) {
         let matters = |path: &Path| path.ends_with(STORE_PATH) || path.extension().is_some_and(|end| end == "seg");
         let lost = self.names.find_lost(matters);
-        self.seen.lock().files_lost = lost.map(|path| format!("{} was deleted, moved or replaced", path.display()));
+        let is_replaced = lost.as_ref().is_some_and(|lost| lost.is_replaced);
+        let how = if is_replaced { "replaced by another file" } else { "deleted, moved or mounted over" };
+        let text = lost.map(|lost| format!("{} was {how}", lost.path.display()));
+        self.note(|seen| (seen.files_lost, seen.are_files_replaced) = (text, is_replaced));
     }
 }
 

@@ -42,6 +42,7 @@ pub(super) fn continue_in(config: &mut Config) {
     let order = std::env::var(VARIABLE).unwrap_or_default();
     let amount = order.strip_prefix(&format!("{}:", std::process::id())).and_then(|amount| amount.parse().ok());
     if let Some(amount) = amount.filter(|amount| *amount <= MOST_AMOUNT) {
+        config.is_forced_once = !config.force_new_cluster;
         (config.force_new_cluster, config.bump_amount) = (true, amount);
     }
 }

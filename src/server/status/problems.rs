@@ -56,7 +56,11 @@ pub(super) fn problems(report: &Report, audit: &Audit, backup_interval: Option<D
         add(severity, format!("{name} has another history, so nothing is replicated to or from it. {ADVICE}"));
     }
     if let Some(lost) = &report.facts.files_lost {
-        add(Severity::Critical, format!("{lost}. This member refuses writes, and may have the last copy. {ADVICE}"));
+        let risk = if report.facts.are_files_replaced { "a restart uses that file" } else { "may have the last copy" };
+        add(Severity::Critical, format!("{lost}. This member refuses writes, and {risk}. {ADVICE}"));
+    }
+    if let Some(damage) = &report.facts.store_damage {
+        add(Severity::Critical, format!("{damage}. A restart of this member may fail. {ADVICE}"));
     }
     if report.facts.log_damage.is_some() {
         add(Severity::Critical, format!("The log is damaged, and a restart of this member would fail. {ADVICE}"));

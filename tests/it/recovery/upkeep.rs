@@ -69,6 +69,7 @@ fn a_single_member_refuses_writes_until_its_files_are_back() {
             fs::copy(&away, path).unwrap();
         }
         eventually("the loss is noticed", || examine(member)["files_lost"].is_string());
+        assert_eq!(examine(member)["are_files_replaced"], is_replaced, "{path:?}");
         assert_eq!(client.put(put("key", "")).unwrap_err().code(), tonic::Code::Unavailable, "{path:?}");
         assert!(client.defragment(DefragmentRequest {}).is_err(), "{path:?}");
         assert_eq!(["/health", "/readyz", "/livez"].map(|page| get(member, page).0), [503, 503, 200], "{path:?}");
@@ -80,6 +81,34 @@ fn a_single_member_refuses_writes_until_its_files_are_back() {
     check(&log.join(SEGMENT), false);
     check(&log, false);
     check(&real, false);
+}
+
+#[test]
+fn damage_behind_the_cache_is_found_and_a_defragmentation_cures_it() {
+    let mut cluster = Cluster::lockstep(1, &["--auto-repair=false"]);
+    let (member, client, value) = (&cluster.members[0], cluster.client(0), noise(100));
+    let path = member.data_dir.join(STORE_PATH);
+    client.set("key", &value);
+    let cure = || {
+        client.defragment(DefragmentRequest {}).expect("a new file");
+        let is_intact = |page: Value| page["is_corrupt"] == false && page["store_verified_age_ms"].is_u64();
+        eventually("the file is intact", || is_intact(examine(member)));
+    };
+    let check = |expected: &str, damage: &dyn Fn(fs::File) -> std::io::Result<()>| {
+        client.snapshot().expect("all pages are read into the cache");
+        damage(fs::File::options().write(true).open(&path).unwrap()).unwrap();
+        let page = eventually(expected, || Some(examine(member)).filter(|page| page["store_damage"].is_string()));
+        assert!(page["is_corrupt"] == true && page["store_damage"].to_string().contains(expected), "{page}");
+        cure();
+    };
+    cure();
+    let places = || positions(&fs::read(&path).unwrap(), &value);
+    check("table key", &|file| places().into_iter().try_for_each(|at| file.write_all_at(&[0; 100], at as u64)));
+    check("header", &|file| file.write_all_at(&[0; 512], 0));
+    check("truncated", &|file| file.set_len(8_192));
+    cluster.members[0].kill();
+    cluster.start_all();
+    assert_eq!(cluster.value(0, "key").as_deref(), Some(&value[..]));
 }
 
 #[test]
