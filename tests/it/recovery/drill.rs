@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use self::operator::Operator;
 use self::site::{Site, Write};
+use crate::util::http::http_get;
 use crate::util::request::{get, put};
 use crate::util::wait::eventually;
 
@@ -38,6 +39,7 @@ drills! {
     a_destroyed_store_with_users: 3, NO_REPAIR, [], |s| s.enable_users().stop(2).destroy_store(2);
     two_members_with_a_damaged_value: 3, NO_REPAIR, [], |s| s.damage_value(0).damage_value(1);
     an_old_copy: 3, "--election-timeout=5000", [], Site::roll_back;
+    a_cloned_disk: 3, "", [], |s| s.stop(0).copy(0).start(&[0]).await_health(0).wipe(&[2]).put_copy(0, 2);
     a_removed_member: 3, STRICT, [], |s| s.remove(2);
     a_learner_that_was_never_promoted: 2, "", [], |s| s.add_learner().start(&[2]);
     a_member_that_was_never_started: 2, "", [], Site::add_learner;
@@ -59,11 +61,17 @@ drills! {
     two_emptied_members_that_wait: 3, REJOIN, [], |s| s.wipe(&[1, 2]).start(&[1, 2]);
     two_waiting_members_and_a_stale_one: 3, REJOIN, [],
         |s| s.stop(2).write("late").kill(ALL).damage_log(&[0, 1]).start(ALL);
+    a_lost_machine_and_a_log_without_its_end: 3, REJOIN, ["late"],
+        |s| s.stop(2).write("late").kill(ALL).lose(&[0]).destroy_log_end(1).destroy_store(1).start(&[2]);
+    a_forced_cluster_whose_flag_stays: 3, "", [],
+        |s| s.kill(ALL).add_flag(0, "--force-new-cluster").start(&[0]).await_health(0);
     three_damaged_logs: 3, "", [], |s| s.stop(0).write("late").kill(ALL).damage_log(ALL);
 
     a_single_member_with_a_damaged_log: 1, WAL_DIR, [], |s| s.stop(0).damage_log(&[0]);
     a_single_member_with_a_lost_value: 1, "", ["first"], |s| s.save().restore(&[0], "second").damage_value(0);
     a_single_member_whose_directory_is_deleted: 1, "", [], |s| s.delete(&[0]);
+    a_volume_that_is_mounted_late: 1, "", [],
+        |s| s.stop(0).copy(0).delete(&[0]).start(&[0]).await_health(0).delete(&[0]).put_copy(0, 0);
     a_single_member_with_a_backup: 1, "--backup-dir=@.backups", [], |s| {
         s.save().restore(&[0], "second").start(&[0]).write("new").run("backups now");
         s.write("late").stop(0).destroy_store(0)
@@ -81,6 +89,13 @@ drills! {
         |s| s.save().write("late").kill(ALL).restore(&[0, 1], "second").start(&[0, 1]).write("new").start(&[2]);
     a_restore_beside_old_wal_dirs: 3, WAL_DIR, ["late"], |s| s.save().write("late").restore(ALL, "second");
     one_restored_member_and_two_empty_ones: 3, "", [], |s| s.save().wipe(&[1, 2]).restore(&[0], "second").start(&[0]);
+    a_majority_that_was_rolled_back: 3, "", [], |s| {
+        s.kill(&[1, 2]).copy(1).copy(2).start(&[1, 2]).write("late").write("later").stop(0);
+        s.wipe(&[1, 2]).put_copy(1, 1).put_copy(2, 2);
+        // Their term must pass that of the lost writes.
+        (0..3).for_each(|_| _ = s.start(&[1, 2]).await_health(1).await_health(2));
+        s.start(&[0]).await_exit(0)
+    };
     an_empty_cluster_beside_the_last_copy: 3, "", ["new"],
         |s| s.kill(ALL).wipe(&[0, 1]).start(&[0, 1]).write("new").start(&[2]);
 }
@@ -91,6 +106,10 @@ fn check(size: usize, flags: &str, expected: &[&str], break_it: fn(&mut Site) ->
     println!("{transcript}");
     assert!(!transcript.is_empty(), "doctor has found nothing");
     let size = site.cluster.members.len();
+    for member in &site.cluster.members {
+        let page = eventually("a page", || http_get(&member.client_url(), "/lockstep/recovery")).1;
+        assert!(!page.contains(r#""force_new_cluster":true"#), "{page}");
+    }
     for client in (0..size).map(|i| site.client(i)) {
         eventually("a put", || client.put(put("cured", "")));
         let members = eventually("a list", || client.member_list(MemberListRequest { linearizable: true })).members;

@@ -22,8 +22,8 @@ const LARGE_FILE_BYTES: u64 = 1_000_000_000;
 const OF_THE_ARCHIVE: [&str; 3] = ["The archive", "The newest chain", "A request to the archive"];
 const LAST_REPAIR: &str = "lockstep_last_repair_timestamp_seconds";
 const REPAIRS_PATH: &str = "member/repairs.json";
-/// A pass over the log that began earlier than this was not made for this examination.
-const FRESH_LOG_MS: u64 = 5_000;
+/// A pass over log or store that began earlier than this was not made for this examination.
+const FRESH_PASS_MS: u64 = 5_000;
 const SAVE: &str = "snapshot save backup.db";
 
 struct Judge<'a> {
@@ -245,7 +245,7 @@ impl Judge<'_> {
 
     fn unexamined(&self, found: &mut Findings, member: &Member) {
         let (name, status) = (member.name(), &member.status);
-        let (of_page, of_release) = ("links to peers, disk latency, backups", "history, log, free disk space");
+        let (of_page, of_release) = ("links to peers, disk latency, backups", "history, files, free disk space");
         if member.is_etcd() {
             return found.skip(name, &format!("damage, certificates, {of_release}, {of_page}"), "it is an etcd");
         }
@@ -257,11 +257,17 @@ impl Judge<'_> {
             found.skip(name, of_page, "its status page is off, or needs --user");
         }
         match status.log_verified_age_ms {
-            Some(..=FRESH_LOG_MS) => {}
+            Some(..=FRESH_PASS_MS) => {}
             Some(age_ms) => found.skip(name, "log", &format!("it was last verified {} s ago", age_ms / 1_000)),
             None if member.has_page() || status.archive_settings.is_some() => {
                 found.skip(name, of_release, "its release does not tell them");
             }
+            None => {}
+        }
+        match status.store_verified_age_ms {
+            Some(..=FRESH_PASS_MS) => {}
+            Some(age_ms) => found.skip(name, "store file", &format!("it was last verified {} s ago", age_ms / 1_000)),
+            None if status.log_verified_age_ms.is_some() => found.skip(name, "store file", "it is being verified"),
             None => {}
         }
         if member.metrics.is_empty() {

@@ -7,7 +7,7 @@ use lockstep_host::golang::human_bytes;
 
 use super::facts::{Listed, Member, Status, Waiting};
 use super::finding::Severity::{Critical, Info, Warning};
-use super::finding::{Findings, Kind, Next, RECENT_REPAIR_S, Shell, Step, quoted};
+use super::finding::{Findings, Kind, Next, RECENT_REPAIR_S, Shell, Step, When, quoted};
 use super::inspect::{Directory, Fault};
 use super::steps::Dirs;
 use super::view::View;
@@ -37,6 +37,7 @@ pub(super) fn member(facts: &Directory, name: String, peer_urls: Vec<String>) ->
     }
     let kinds = facts.faults.iter().filter_map(|fault| match fault {
         Fault::Empty => Some((0, "empty")),
+        Fault::Diverged(_) => Some((1, "diverged")),
         Fault::Removed => Some((1, "removed")),
         Fault::OldCopy(_) => Some((2, "old-copy")),
         Fault::Log(_) | Fault::NoLog(_) | Fault::Mixed(_) => Some((3, "log")),
@@ -106,7 +107,24 @@ pub(super) fn judge(
         let step = Step::new(Kind::Manual, "Mount the --data-dir and the --wal-dir that belong together");
         return Some(Next::new("Find the log of this store".to_owned(), vec![step]));
     }
-    plan::next(view, shell, now_s)
+    let next = plan::next(view, shell, now_s)?;
+    if !view.serves() && facts.faults.iter().any(|fault| matches!(fault, Fault::NoLog(_))) {
+        let step = Step::new(Kind::Manual, "Mount the disk of its log, or correct --wal-dir, and start the member");
+        return Some(Next::new("Find its log".to_owned(), vec![step]).or(When::Lasts, "If the log is lost", next));
+    }
+    Some(next)
+}
+
+/// If the files are a running member's, and the flags are another member's, then the flags tell who this is.
+pub(super) fn unmask_clone(own: &mut Member, peers: &[Member], found: &mut Findings) {
+    let Some(original) = peers.iter().find(|peer| peer.status.member_id == own.status.member_id) else { return };
+    let is_other = |listed: &Listed| listed.id != own.status.member_id && listed.has_peer_url(&own.status.peer_urls);
+    if original.status.members.iter().any(is_other) {
+        let Status { name, peer_urls, data_dir, wal_dir, disk_free_bytes, .. } = std::mem::take(&mut own.status);
+        found.plan(Critical, "damage", &name, &format!("Its files are a copy of those of {}.", original.name()));
+        let waiting = Some(Waiting { kind: "clone".to_owned(), reason: String::new() });
+        own.status = Status { name, peer_urls, data_dir, wal_dir, disk_free_bytes, waiting, ..Status::default() };
+    }
 }
 
 /// A defragmentation or a snapshot of the leader needs space for a second store.
@@ -186,13 +204,15 @@ fn judge_fault(found: &mut Findings, member: &str, fault: &Fault, facts: &Direct
         Fault::TornTail(what) => found.plan(Info, "damage", member, &format!("{what}: a start cuts it off.")),
         Fault::Removed => found.plan(Critical, "quorum", member, REMOVED),
         Fault::NoLog(why) => {
+            // A separate log is opened as the root of a disk, so the error lacks its path.
+            let why = why.replace(" in ;", &format!(" in {};", facts.wal_dir.clone().unwrap_or_default().display()));
             found.plan(Critical, "damage", member, &format!("{why}. If the log is elsewhere, name it in --wal-dir."))
         }
         Fault::Store(why) | Fault::Log(why) => found.plan(Critical, "damage", member, why),
         Fault::OldCopy(why) => {
             found.plan(Critical, "damage", member, &format!("The files are an old copy, which must not vote: {why}"))
         }
-        Fault::Mixed(why) => found.plan(Critical, "history", member, why),
+        Fault::Mixed(why) | Fault::Diverged(why) => found.plan(Critical, "history", member, why),
         Fault::UnusedLog => {
             let text = "The store was restored without --wal-dir, which therefore has no log of this history.";
             let finding = found.add(Critical, "history", member, text);

@@ -86,6 +86,10 @@ pub(super) struct Status {
     pub log_damage: Option<String>,
     pub log_verified_age_ms: Option<u64>,
     pub files_lost: Option<String>,
+    pub are_files_replaced: bool,
+    pub store_damage: Option<String>,
+    pub store_verified_age_ms: Option<u64>,
+    pub force_new_cluster: bool,
     pub repair_age_ms: Option<u64>,
     pub max_learners: Option<usize>,
     pub auto_repair: bool,
@@ -109,7 +113,7 @@ pub(super) struct Stranger {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Waiting {
-    /// `store`, `log`, `old-copy` or `empty`; for a stopped member also `removed`.
+    /// `store`, `log`, `old-copy` or `empty`; for a stopped member also `removed`, `diverged` or `clone`.
     pub kind: String,
     pub reason: String,
 }
@@ -201,7 +205,8 @@ impl Member {
         let is_split = self.leads() && other.leads() && lists(self, other) != lists(other, self);
         let refuses = |a: &Member, b: &Member| b.history().is_unknown() && a.refuses(&b.status.member_id);
         let differs = self.history().differs(other.history()) || refuses(self, other) || refuses(other, self);
-        self.status.cluster_id == other.status.cluster_id && !is_split && !differs
+        let has_diverged = self.waits_as("diverged") || other.waits_as("diverged");
+        self.status.cluster_id == other.status.cluster_id && !has_diverged && !is_split && !differs
     }
 
     pub(super) fn refuses(&self, id: &str) -> bool {
@@ -214,8 +219,12 @@ impl Member {
     }
 
     pub(super) fn is_intact(&self) -> bool {
-        let Status { waiting, log_damage, files_lost, .. } = &self.status;
-        waiting.is_none() && log_damage.is_none() && files_lost.is_none() && !self.is_damaged()
+        let Status { waiting, log_damage, store_damage, files_lost, .. } = &self.status;
+        waiting.is_none()
+            && log_damage.is_none()
+            && store_damage.is_none()
+            && files_lost.is_none()
+            && !self.is_damaged()
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -89,6 +89,8 @@ pub(super) enum When {
     Lost,
     /// The step has not helped.
     Lasts,
+    /// The history that the step keeps was given up on purpose.
+    Unwanted,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]

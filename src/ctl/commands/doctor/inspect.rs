@@ -67,6 +67,8 @@ pub(super) enum Fault {
     Store(String),
     Log(String),
     OldCopy(String),
+    /// The other members have lost writes that this one has committed.
+    Diverged(String),
     /// The store was restored without `--wal-dir`, which has a former log or none.
     UnusedLog,
     /// Log and store are of different histories.
@@ -177,6 +179,7 @@ impl Directory {
             return;
         }
         self.history = self.history.or_later(files.history().unwrap_or_default());
+        self.faults.extend(files.divergence().map(Fault::Diverged));
         let Some(Damage { part, reason, is_old_copy }) = files.damage() else { return };
         let text = format!("The member has stopped because of damage: {reason}");
         self.faults.push(match part {

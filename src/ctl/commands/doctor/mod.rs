@@ -44,6 +44,7 @@ use self::inspect::{Directory, Fault};
 use self::report::Report;
 use self::view::View;
 use super::snapshot::{failed, path_of};
+use super::top::ask::NEEDS_ROOT;
 use super::top::plain;
 use crate::client::{Settings, block_on};
 use crate::flags::{Flags, Kind, flag};
@@ -107,6 +108,7 @@ fn of_cluster(context: &mut Context, shell: &Shell) -> Result<Report, Failure> {
         let errors = Vec::from_iter(facts.silent.iter().map(|(endpoint, why)| format!("{endpoint}: {why}"))).join("; ");
         let advice =
             "check --endpoints, and start the members. If one exits, run the doctor command that ends its error";
+        let advice = if errors.contains(NEEDS_ROOT) { "members run, but do not admit this client" } else { advice };
         return Err(failed(plain(&format!("no member answers ({errors}); {advice}"))));
     };
     missing::disable();
@@ -169,7 +171,7 @@ fn judge_cluster(facts: &Cluster, shell: &Shell, now_s: u64) -> Report {
 
 fn judge_directory(
     files: &Directory,
-    own: Member,
+    mut own: Member,
     mut facts: Cluster,
     mut found: Findings,
     shell: &Shell,
@@ -180,6 +182,7 @@ fn judge_directory(
     if files.faults.contains(&Fault::Running) && facts.members.iter().any(waits_here) {
         return judge_cluster(&facts, shell, now_s);
     }
+    directory::unmask_clone(&mut own, &facts.members, &mut found);
     facts.members.insert(0, own);
     let view = View::of(&facts).expect("it has a member");
     let plan = directory::judge(files, (&facts.members[0], &view), shell, now_s, &mut found);

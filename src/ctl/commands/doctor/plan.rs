@@ -26,6 +26,9 @@ struct Planner<'a> {
 /// `None` if no member needs to be started, replaced or added. A stopped member comes first: it was asked about.
 pub(super) fn next(view: &View, shell: &Shell, now_s: u64) -> Option<Next> {
     let planner = Planner { view, steps: Steps { view, shell, now_s } };
+    if let Some(restart) = planner.restart_on_other_files() {
+        return Some(restart);
+    }
     let unsound = view.all().filter(|member| !view.is_sound(member));
     let patient = unsound.min_by_key(|member| (!member.is_stopped, member.status.leader_id.is_some(), member.leads()));
     if let Some(stopped) = view.all().find(|member| member.is_stopped && member.is_intact())
@@ -35,6 +38,12 @@ pub(super) fn next(view: &View, shell: &Shell, now_s: u64) -> Option<Next> {
         return Some(Next::new(summary, vec![Step::start(stopped.name(), Vec::new())]));
     }
     let next = if view.serves() { planner.with_quorum(patient)? } else { planner.without_quorum() };
+    if next.otherwise.is_none()
+        && let Some(other) = view.of_serving_rival().and_then(|other| self::next(&other, shell, now_s))
+    {
+        let condition = format!("If the data of {} was given up on purpose", view.kept.names());
+        return Some(next.or(When::Unwanted, &condition, other));
+    }
     Some(match patient.and_then(|patient| planner.self_repair(patient)) {
         Some(repair) => repair.or(When::Lasts, "If that does not help", next),
         None => next,
@@ -42,11 +51,33 @@ pub(super) fn next(view: &View, shell: &Shell, now_s: u64) -> Option<Next> {
 }
 
 impl Planner<'_> {
+    /// A late mount or a restore has put files there that nobody has examined, so they are never moved aside.
+    fn restart_on_other_files(&self) -> Option<Next> {
+        let members = Vec::from_iter(self.view.all().filter(|member| member.status.are_files_replaced));
+        let newest = members.iter().max_by_key(|member| member.revision())?;
+        let only_at = Vec::from_iter(members.iter().map(|member| member.name().to_owned()));
+        let (names, revision) = (only_at.join(", "), newest.revision());
+        let restart = |saved: Option<&Member>| {
+            let mut loss = Loss { only_at: only_at.clone(), ..Loss::default() };
+            let kept = if saved.is_some() { " The snapshot keeps it." } else { "" };
+            loss.add(&format!("What only the running {names} can read (revision {revision}).{kept}"));
+            let summary = format!("Restart {names} on the files that are now in place");
+            Next::new(summary, self.steps.restart(&members, saved)).losing(loss)
+        };
+        Some(match newest.refuses_calls {
+            true => restart(None),
+            false => restart(Some(newest)).or(When::Lasts, "If no snapshot can be saved", restart(None)),
+        })
+    }
+
     /// The repairs that a member makes itself. A replacement by hand would interrupt them.
     fn self_repair(&self, patient: &Member) -> Option<Next> {
         let (view, name, status) = (self.view, patient.name(), &patient.status);
         let has_space = status.log_disk_free_bytes.is_some_and(|free| free >= LOG_REPAIR_BYTES);
         let is_store_sound = !patient.is_damaged() && status.files_lost.is_none();
+        if status.store_damage.is_some() && is_store_sound && !patient.refuses_calls {
+            return Some(Next::new(format!("Rewrite the store of {name} from its cache"), self.steps.rewrite(patient)));
+        }
         if status.log_damage.is_some()
             && status.auto_repair
             && status.leader_id.is_some()
@@ -142,7 +173,7 @@ impl Planner<'_> {
         let Some(first) = former.first() else {
             let add = self.steps.ctl("member add NAME --learner --peer-urls URL");
             let add = Step { kind: Kind::Manual, ..Step::run("Add it, and start it with the printed settings", add) };
-            return Some(Next::new("Add a third member".to_owned(), vec![add]));
+            return Some(Next::new("Add members, until there are three".to_owned(), vec![add]));
         };
         // Only one is started, because several former members could form a quorum of their own.
         let name = first.name();
@@ -176,7 +207,8 @@ impl Planner<'_> {
         // A waiting member tells its position, so the copies can be compared if the others cannot start either. An
         // empty member must not be started alone: it might bootstrap a cluster.
         let can_wait = |member: &&Member| member.is_stopped && (!member.is_empty() || view.running().next().is_some());
-        if let Some(stopped) = view.all().filter(|member| !member.waits_as("removed")).find(can_wait) {
+        let exits = |member: &Member| ["removed", "diverged", "clone"].iter().any(|kind| member.waits_as(kind));
+        if let Some(stopped) = view.all().filter(|member| !exits(member)).find(can_wait) {
             let start = Step::start(stopped.name(), vec!["--auto-rejoin=true".to_owned()]);
             next.steps.insert(0, start.noting("It waits for a quorum, and tells how far its files go"));
         }
@@ -217,18 +249,22 @@ impl Planner<'_> {
         };
         let (name, mut loss) = (source.name(), self.loss_of_rivals(|_| true));
         // An acknowledged write is at a majority, so it is at the source unless a majority cannot show its log.
-        let shows_log =
-            |member: &Member| member.status.last_index > 0 && !member.waits_as("old-copy") && member.aside.is_none();
-        let is_known = |member: &Member| shows_log(member) || member.runs() && std::ptr::eq(member, source);
+        let shows_log = |member: &Member| {
+            let may_lack_end = member.waits_as("old-copy") || member.waits_as("log") || member.aside.is_some();
+            member.status.last_index > 0 && !may_lack_end && member.status.log_damage.is_none()
+        };
+        let is_known = |member: &Member| shows_log(member) || is_usable(&member) && std::ptr::eq(member, source);
         let is_unknown = |listed: &&Listed| !copies().any(|it| it.is_in_place_of(listed) && is_known(it));
         let unknown = Vec::from_iter(view.voters().filter(is_unknown).map(Listed::name));
         if unknown.len() >= view.needed() || view.listed().is_empty() {
             let revision = source.revision();
             let others = if unknown.is_empty() { "other members".to_owned() } else { unknown.join(", ") };
-            loss.add(&format!("Writes after revision {revision} that only {others} had, if there are any."));
+            loss.add(&format!(
+                "Writes after revision {revision} that only {others} had, unless a log still shows them."
+            ));
             loss.after_revision = Some(revision);
         }
-        if source.status.files_lost.is_some() {
+        if source.status.files_lost.is_some() || source.status.store_damage.is_some() && !source.is_damaged() {
             // Of its log, a snapshot has only what is applied.
             let source = view.running().filter(|it| !it.is_damaged()).max_by_key(|it| it.revision()).unwrap_or(source);
             let summary = format!("Save the data of {} while it runs, and make a new cluster of it", source.name());
@@ -244,8 +280,16 @@ impl Planner<'_> {
         }
         loss.add(COMPACTED);
         let how = if damaged.is_some() { "Salvage a new cluster from" } else { "Make a new cluster of" };
-        let steps = if damaged.is_some() { self.steps.salvage(source, sound) } else { self.steps.recover(source) };
-        Next::new(format!("{how} {name}, which has the newest data ({})", source.position()), steps).losing(loss)
+        let summary = format!("{how} {name}, which has the newest data ({})", source.position());
+        let steps =
+            if damaged.is_some() { self.steps.salvage(source, sound, false) } else { self.steps.recover(source) };
+        let next = Next::new(summary, steps).losing(loss.clone());
+        if !(source.is_damaged() || source.waits_as("store") || source.waits_as("log") && source.revision() == 0) {
+            return next;
+        }
+        loss.add("AUTHENTICATION, if it was on: start the member with --root-password-file to turn it on again.");
+        let open = Next::new("Salvage without authentication".to_owned(), self.steps.salvage(source, None, true));
+        next.or(When::Lasts, "If salvage asks for --allow-auth-off", open.losing(loss))
     }
 
     /// What is lost with the histories of those members that are given up.
@@ -254,6 +298,9 @@ impl Planner<'_> {
         for side in self.view.rivals.iter().filter(|side| side.0.iter().any(|member| is_given_up(member))) {
             let (theirs, ours, names) = (side.describe(), self.view.kept.describe(), side.names());
             loss.add(&format!("Whatever only {theirs} has; the files are kept. The history of {ours} goes on."));
+            if side.serves() {
+                loss.add(&format!("THIS GIVES UP A CLUSTER THAT SERVES CLIENTS: {names}."));
+            }
             if let began @ ("restored" | "recovered") = side.began() {
                 let what = if began == "restored" { "RESTORE" } else { "RECOVERY" };
                 loss.add(&format!("THIS UNDOES THE {what} OF {names}."));

@@ -3,7 +3,7 @@
 
 use super::facts::{Listed, Member};
 use super::finding::Severity::{Critical, Info, Warning};
-use super::finding::{Findings, Shell, quoted};
+use super::finding::{Findings, Kind, Shell, Step, quoted};
 use super::view::{Side, View};
 
 pub(super) fn judge(view: &View, shell: &Shell, found: &mut Findings) {
@@ -17,6 +17,12 @@ pub(super) fn judge(view: &View, shell: &Shell, found: &mut Findings) {
     view.all().for_each(|member| damage(view, member, found));
     absent(view, shell, found);
     voters(view, found);
+    for member in view.running().filter(|member| member.status.force_new_cluster && view.listed().len() > 1) {
+        let (name, flags) = (member.name(), ["--force-new-cluster=false", "--force-new-cluster-bump-amount=0"]);
+        let text = "It was started with --force-new-cluster. A restart with that flag can remove all other members.";
+        let start = Step::start(name, flags.map(str::to_owned).into()).noting("Remove both from its configuration");
+        found.add(Warning, "quorum", name, text).cure = vec![Step::new(Kind::Stop, "Stop the member").on(name), start];
+    }
     comparison(view, found);
     for (endpoint, why) in view.stray_endpoints() {
         let finding = found.plan(Warning, "access", "", &format!("{endpoint} does not answer: {why}."));
@@ -41,6 +47,9 @@ fn quorum(view: &View, shell: &Shell, found: &mut Findings) {
         let finding = found.add(severity, area, "", &format!("{leader}No answer lists the members."));
         finding.advise("Repeat this with the client URL of a voter in --endpoints");
         return found.skip("", "the quorum, and all other members", "no answer lists them");
+    }
+    if !view.serves() && view.rivals.iter().any(Side::serves) {
+        return found.skip("", "reads and hashes", "the history with the most data has no leader");
     }
     if !view.serves() {
         let (running, voters, needed) = (view.running_voters(), view.voters().count(), view.needed());
@@ -80,8 +89,16 @@ fn damage(view: &View, member: &Member, found: &mut Findings) {
     if let Some(why) = &member.status.log_damage {
         add(&format!("Its write-ahead log is damaged, so it would not start again: {why}."));
     }
+    if let Some(why) = member.status.store_damage.as_ref().filter(|_| !member.is_damaged()) {
+        add(&format!("It serves from its cache, but would not start again: {why}."));
+    }
     if let Some(why) = &member.status.files_lost {
-        add(&format!("It refuses writes, and a restart loses its data, unless its files are moved back: {why}."));
+        add(&match member.status.are_files_replaced {
+            true => format!("It refuses writes, because other files are in the place of its own: {why}."),
+            false => {
+                format!("It refuses writes, and a restart loses its data, unless its files are moved back: {why}.")
+            }
+        });
     }
     if let Some((_, evidence)) = view.cluster.data.different.iter().find(|(at, _)| *at == member.endpoint) {
         add(&format!("Its data differs from that of the others: {evidence}."));

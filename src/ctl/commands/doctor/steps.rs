@@ -134,24 +134,49 @@ impl Steps<'_> {
     }
 
     /// `sound` is a member with older data, which fills gaps.
-    pub(super) fn salvage(&self, source: &Member, sound: Option<&Member>) -> Vec<Step> {
+    pub(super) fn salvage(&self, source: &Member, sound: Option<&Member>, allows_auth_off: bool) -> Vec<Step> {
         let (dirs, mut steps) = (Dirs::of(source, self.now_s), Vec::new());
         let mut backup = source.backup.as_ref().map(|(file, _)| file.clone());
         if let Some(sound) = sound.filter(|sound| sound.status.archive_settings.is_some() && !sound.refuses_calls) {
             steps.push(self.save(sound, &dirs));
             backup = Some(dirs.snapshot());
         }
-        steps.extend(self.stop_others(source).into_iter().chain(stop(source)).chain(dirs.put_aside()));
-        let old = |dir: &Path| source.aside.as_ref().map_or_else(|| dirs.stamped(dir, ASIDE), |name| dir.join(name));
-        let mut command = format!("lockstepctl salvage --data-dir {}", quoted(old(dirs.data)));
-        command.extend(dirs.wal.map(|wal| format!(" --wal-dir {}", quoted(old(wal)))));
+        steps.extend(self.stop_others(source).into_iter().chain(stop(source)));
+        // The files stay in place until the result exists: an empty directory would start as an empty cluster. Salvage
+        // writes nothing inside of its --data-dir, so it gets one with a link.
+        let link = dirs.stamped(dirs.data, "link");
+        let (data, wal) = match &source.aside {
+            Some(name) => (dirs.data.join(name), dirs.wal.map(|wal| wal.join(name))),
+            None => {
+                let command = format!("mkdir -p {0} && ln -sf ../{MEMBER} {0}", quoted(&link));
+                steps.push(dirs.step("Link to its files", command));
+                (link.clone(), dirs.wal.map(Path::to_owned))
+            }
+        };
+        let mut command = format!("lockstepctl salvage --data-dir {}", quoted(data));
+        command.extend(wal.map(|wal| format!(" --wal-dir {}", quoted(wal))));
         command += &format!(" --output {}{}", quoted(dirs.new_data()), dirs.identity_flags());
         command.extend(backup.map(|file| format!(" --backup {}", quoted(file))));
         let archive = [source].into_iter().chain(sound).find_map(Member::archive_url);
         command.extend(archive.map(|url| format!(" --archive-url={}", quoted(url))));
+        command.extend(allows_auth_off.then_some(" --allow-auth-off"));
         steps.push(dirs.step("Salvage them. If the exit code is 10, read what is lost, and go on", command));
+        let unlink = format!("unlink {} && rmdir {}", quoted(link.join(MEMBER)), quoted(&link));
+        steps.extend(source.aside.is_none().then(|| dirs.step("Remove the link", unlink)));
         steps.extend(dirs.install());
         steps
+    }
+
+    pub(super) fn restart(&self, members: &[&Member], saved: Option<&Member>) -> Vec<Step> {
+        let save = saved.map(|member| self.save(member, &Dirs::of(member, self.now_s)));
+        let starts = members.iter().map(|member| Step::start(member.name(), Vec::new()));
+        save.into_iter().chain(members.iter().copied().filter_map(stop)).chain(starts).collect()
+    }
+
+    pub(super) fn rewrite(&self, member: &Member) -> Vec<Step> {
+        let is_last_copy = self.view.sound_voters().next().is_none();
+        let save = is_last_copy.then(|| self.save(member, &Dirs::of(member, self.now_s)));
+        save.into_iter().chain([Step::run("Defragment it", self.shell.at(&member.endpoint, "defrag"))]).collect()
     }
 
     /// For a member whose open files are the last copy.
@@ -159,7 +184,7 @@ impl Steps<'_> {
         let dirs = Dirs::of(source, self.now_s);
         let restore = format!("lockstepctl {} {}", restore_of(&quoted(dirs.snapshot())), dirs.restore_flags());
         let mut steps = vec![self.save(source, &dirs), dirs.step("Restore it. Go on only if that succeeds", restore)];
-        steps.extend(self.view.all().filter_map(stop).chain(dirs.put_aside()).chain(dirs.install()));
+        steps.extend(self.view.all().filter_map(stop).chain(dirs.install()));
         steps
     }
 
@@ -186,7 +211,7 @@ impl Steps<'_> {
             restore.kind = Kind::Manual;
         }
         let stops = self.stop_others(first).into_iter().chain(stop(first));
-        let steps = stops.chain([restore]).chain(dirs.put_aside()).chain(dirs.install());
+        let steps = stops.chain([restore]).chain(dirs.install());
         let summary = "Restore a backup, unless a disk is only not mounted, or a member with data was not asked";
         Next::new(summary.to_owned(), steps.collect()).losing(loss)
     }
@@ -229,7 +254,7 @@ impl<'a> Dirs<'a> {
     pub(super) fn use_inner_log(&self) -> Vec<Step> {
         let commands = self.log_aside_command().into_iter().chain(self.log_install_command());
         let swap = self.step("Move the old log aside, and the restored one in", Vec::from_iter(commands).join(" && "));
-        vec![swap, Step::start(self.member.name(), Vec::new())]
+        stop(self.member).into_iter().chain([swap, Step::start(self.member.name(), Vec::new())]).collect()
     }
 
     fn step(&self, advice: &str, command: String) -> Step {
@@ -245,7 +270,9 @@ impl<'a> Dirs<'a> {
     }
 
     fn install(&self) -> [Step; 2] {
-        [self.step("Move the new files in", self.install_command()), Step::start(self.member.name(), Vec::new())]
+        let aside = (!self.member.has_no_files).then(|| self.aside_command());
+        let swap = Vec::from_iter(aside.into_iter().chain([self.install_command()])).join(" && ");
+        [self.step("Move the old files aside, and the new ones in", swap), Step::start(self.member.name(), Vec::new())]
     }
 
     fn aside_command(&self) -> String {
@@ -301,8 +328,10 @@ fn restore_of(file: &str) -> String {
     format!("snapshot restore {file} --bump-revision={} --mark-compacted", unseen_revision(0, 0))
 }
 
+/// `None` for a member whose machine is lost.
 fn stop(member: &Member) -> Option<Step> {
-    (!member.is_stopped).then(|| Step::new(Kind::Stop, "Stop the member").on(member.name()))
+    let advice = if member.is_stopped { "Stop its service, so that nothing restarts it" } else { "Stop the member" };
+    (!member.is_stopped || member.status.data_dir.is_some()).then(|| Step::new(Kind::Stop, advice).on(member.name()))
 }
 
 /// Leaves subdirectories where they are, such as `lost+found` and earlier files that were put aside.

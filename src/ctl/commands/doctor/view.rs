@@ -56,7 +56,7 @@ impl<'a> Side<'a> {
     }
 
     /// Members remember a dead leader for an election timeout, so the voters are counted, too.
-    fn serves(&self) -> bool {
+    pub(super) fn serves(&self) -> bool {
         let voters = Vec::from_iter(self.best().status.members.iter().filter(|listed| listed.votes()));
         // An etcd does not tell whom it reaches.
         let running = voters.iter().filter(|listed| self.runs(listed) || listed.is_reachable.is_none()).count();
@@ -71,14 +71,17 @@ impl<'a> Side<'a> {
             || known.any(|seen| seen.id == listed.id && seen.is_reachable == Some(true))
     }
 
-    /// Whether this may be a cluster that emptied members have bootstrapped, while `other` has their former data.
+    /// Whether these members may have been emptied or rolled back, while `other` has their former data.
     fn is_usurper_of(&self, other: &Side) -> bool {
         let has_served = other.0.iter().any(|member| !member.history().is_pending());
         // The store of a member that has not booted may be far behind its log, or unreadable.
         let has_more = |it: &&Member| it.reach() > self.revision() || !it.runs() && it.last().1 > self.best().last().1;
         let can_serve = other.serves() || other.best().status.members.len() == 1;
         let is_outvoted = can_serve && other.0.len() < self.0.len();
-        self.began() == "empty" && has_served && other.0.iter().any(has_more) && !is_outvoted
+        (self.began() == "empty" || other.best().waits_as("diverged"))
+            && has_served
+            && other.0.iter().any(has_more)
+            && !is_outvoted
     }
 
     fn is_related_to(&self, other: &Side) -> bool {
@@ -93,6 +96,15 @@ impl<'a> Side<'a> {
 impl<'a> View<'a> {
     /// `None` without members.
     pub(super) fn of(cluster: &'a Cluster) -> Option<View<'a>> {
+        View::choose(cluster, true)
+    }
+
+    /// The view that keeps a serving history, if this one gives it up.
+    pub(super) fn of_serving_rival(&self) -> Option<View<'a>> {
+        View::choose(self.cluster, false).filter(|other| other.serves() && !self.serves())
+    }
+
+    fn choose(cluster: &'a Cluster, doubts_usurpers: bool) -> Option<View<'a>> {
         let (mut blank, with_data): (Vec<&Member>, Vec<&Member>) = cluster.members.iter().partition(|it| it.is_blank());
         let mut sides: Vec<Side> = Vec::new();
         for member in with_data {
@@ -107,7 +119,7 @@ impl<'a> View<'a> {
         rivals.push(first);
         let rank = |side: &Side| {
             let is_usurper = rivals.iter().any(|other| !std::ptr::eq(side, other) && side.is_usurper_of(other));
-            (!is_usurper, side.serves(), side.0.len(), side.revision())
+            (!(doubts_usurpers && is_usurper), side.serves(), side.0.len(), side.revision())
         };
         let kept = (0..rivals.len()).max_by_key(|at| rank(&rivals[*at]))?;
         let mut kept = rivals.remove(kept);
@@ -219,7 +231,8 @@ impl<'a> View<'a> {
 
     /// Whether members must be added: two survive no failure, and a recovery leaves one of several.
     pub(super) fn is_too_small(&self) -> bool {
-        let is_remnant = ["recovered", "restored"].contains(&self.kept.began()) && self.former_members().len() > 1;
+        let is_remnant =
+            self.kept.began() == "recovered" || self.kept.began() == "restored" && self.former_members().len() > 1;
         self.listed().len() == 2 && self.voters().count() == 2 || self.listed().len() == 1 && is_remnant
     }
 

@@ -57,13 +57,17 @@ impl Operator<'_> {
             }
             while match next["otherwise"]["when"].as_str() {
                 Some("lasts") => repeated.1.elapsed() > LASTING,
-                Some(_) => steps(next).iter().all(|step| operator.site.gone.contains(&operator.index(step))),
-                None => false,
+                Some("lost") => steps(next).iter().all(|step| operator.site.gone.contains(&operator.index(step))),
+                _ => false,
             } {
                 next = &next["otherwise"];
             }
             operator.losses.push(next["loss"].clone());
-            for step in steps(next) {
+            for (nth, step) in steps(next).iter().enumerate() {
+                // A service manager restarts a failing member, which would bootstrap in an emptied directory.
+                let stops = |earlier: &Value| earlier["kind"] == "stop" && earlier["member"] == step["member"];
+                let moves = step["command"].as_str().is_some_and(|command| command.contains("/aside-"));
+                assert!(!moves || steps(next)[..nth].iter().any(stops), "files move without a stop: {next:#}");
                 if !operator.take(step) {
                     break;
                 }

@@ -143,14 +143,14 @@ impl Site {
     pub fn damage_log(&mut self, members: &[usize]) -> &mut Site {
         for dir in members.iter().map(|i| self.dir(*i)) {
             let log = Some(dir.with_extension("wal")).filter(|log| log.exists()).unwrap_or(dir.join("member/wal"));
-            self.overwrite(&log.join("0000000000000001.seg"), &[self.writes[0].value[0] ^ 1]);
+            self.overwrite(&log.join("0000000000000001.seg"), 1);
         }
         self
     }
 
     /// Destroys the value of the key `first`.
     pub fn damage_value(&mut self, i: usize) -> &mut Site {
-        self.overwrite(&self.dir(i).join("member/snap/db"), &[0; 32]);
+        self.overwrite(&self.dir(i).join("member/snap/db"), 32);
         self
     }
 
@@ -183,12 +183,41 @@ impl Site {
     /// Puts an old copy of a follower's directory back, which the leader notices.
     pub fn roll_back(&mut self) -> &mut Site {
         let i = (self.cluster.leader() + 1) % 3;
-        let (dir, copy) = (self.dir(i), self.cluster.dir().join("copy"));
-        self.kill(&[i]);
-        assert!(Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("cp").success());
-        self.start(&[i]).write("late").write("later").wipe(&[i]);
-        fs::rename(copy, dir).expect("the copy");
-        self.start(&[i]).await_exit(i)
+        self.kill(&[i]).copy(i).start(&[i]).write("late").write("later");
+        self.wipe(&[i]).put_copy(i, i).start(&[i]).await_exit(i)
+    }
+
+    pub fn copy(&mut self, i: usize) -> &mut Site {
+        let paths = [self.dir(i), self.dir(i).with_extension("copy")];
+        assert!(Command::new("cp").arg("-a").args(paths).status().expect("cp").success());
+        self
+    }
+
+    pub fn put_copy(&mut self, of: usize, to: usize) -> &mut Site {
+        fs::rename(self.dir(of).with_extension("copy"), self.dir(to)).expect("the copy");
+        self
+    }
+
+    pub fn add_flag(&mut self, i: usize, flag: &str) -> &mut Site {
+        self.cluster.members[i].add_flags(&[flag]);
+        self
+    }
+
+    pub fn await_health(&mut self, i: usize) -> &mut Site {
+        self.cluster.members[i].wait_ready();
+        self
+    }
+
+    /// Overwrites the log from its last write on.
+    pub fn destroy_log_end(&mut self, i: usize) -> &mut Site {
+        let path = self.dir(i).join("member/wal/0000000000000001.seg");
+        let mut bytes = fs::read(&path).expect("the log");
+        let value = &self.writes.last().expect("a write").value;
+        // The checksum of a sector may interrupt the value.
+        let at = value.chunks(32).find_map(|part| positions(&bytes, part).first().copied()).expect("the value");
+        bytes[at..at + 8_192].copy_from_slice(&noise(8_192));
+        fs::write(path, bytes).expect("the log");
+        self
     }
 
     /// Gives a stopped member other keys, and leaves its history and its position in the log as they are.
@@ -239,10 +268,16 @@ impl Site {
         self.cluster.members[i].data_dir.clone()
     }
 
-    fn overwrite(&self, path: &Path, bytes: &[u8]) {
-        let find = || positions(&fs::read(path).expect("the file"), &self.writes[0].value[..64]);
-        let places = eventually("the file has the value", || Some(find()).filter(|places| !places.is_empty()));
+    /// Flips a bit in so many bytes of the first value.
+    fn overwrite(&self, path: &Path, count: usize) {
+        // The checksum of a sector may interrupt the value.
+        let find = |part: &[u8]| positions(&fs::read(path).expect("the file"), part);
+        let mut parts = self.writes[0].value.chunks(32).take(2).cycle();
+        let places = eventually("the file has the value", || parts.next().map(find).filter(|found| !found.is_empty()));
+        let old = fs::read(path).expect("the file");
         let file = fs::File::options().write(true).open(path).expect("the file");
-        places.into_iter().for_each(|at| file.write_all_at(bytes, at as u64).expect("the file"));
+        for at in places.into_iter().flat_map(|at| at..at + count) {
+            file.write_all_at(&[old[at] ^ 1], at as u64).expect("the file");
+        }
     }
 }
