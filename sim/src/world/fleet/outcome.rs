@@ -65,6 +65,14 @@ impl Fleet {
         if fit.len() <= unfit.len() || lineage.has_amnesia || lacks_values || self.is_left_out(&past) {
             return None;
         }
+        // A limit of Raft: only the lost leader knew that the change which makes them a majority is committed.
+        let is_unaware = |member: &&Member| {
+            let voters = self.running(home(member)).map(|running| running.member.voters()).unwrap_or_default();
+            !voters.is_empty() && 2 * fit.iter().filter(|it| voters.contains(&it.id)).count() <= voters.len()
+        };
+        if fit.iter().all(is_unaware) {
+            return None;
+        }
         if let Some(at) = fit.into_iter().map(home).find(|at| !self.serves(*at)) {
             return Some((at, "a sound majority does not serve"));
         }
