@@ -64,6 +64,13 @@ impl Shared {
         let from = text(request, &X_SERVER_FROM).and_then(parse_hex).unwrap_or(0);
         let own = self.handler.claim(from);
         let claims = own.zip(claim_in(request).filter(|_| self.is_of_cluster(request)));
+        // A peer calls when its history changes, while its open streams bring no new answer.
+        if let Some((own, theirs)) = &claims
+            && own.history.is_unknown()
+            && self.peer(from).is_some()
+        {
+            self.handler.answered(from, Some(theirs));
+        }
         let refusal = claims.filter(|(own, theirs)| own.is_stranger_to(theirs)).map(|(own, theirs)| {
             self.note_stranger(from, own.history, theirs.history);
             self.handler.stranger_called(from, &theirs);
@@ -135,6 +142,13 @@ pub(super) fn header(claim: Claim) -> (HeaderName, HeaderValue) {
 
 pub(super) fn history_in(headers: &HeaderMap) -> History {
     claim_in(headers).unwrap_or_default().history
+}
+
+/// Whether the sender may be of the cluster from before a restore, although the identities do not differ. Its hash
+/// must then raise no alarm.
+pub(super) fn is_undecided(own: History, headers: &HeaderMap) -> bool {
+    let is_new = !own.is_unknown() && !own.is_inherited();
+    is_new && claim_in(headers).is_some_and(|theirs| theirs.has_run && theirs.history != own)
 }
 
 pub(super) fn mismatch(caller: History, called: History) -> String {

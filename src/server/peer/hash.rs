@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::Shared;
+use super::border;
 use super::client::{Link, RequestError, read_body, within};
 use super::conn::PeerUrl;
 use super::http::{Answer, collect};
@@ -175,6 +176,9 @@ async fn ask(
     let response = link.send(Method::GET, PATH, headers, question).await?;
     // Early releases of etcd 3.5 ignore the header of the request.
     ids.map_or(Ok(()), |(peers, _)| peers.check_answer(response.headers()))?;
+    if ids.is_some_and(|(peers, _)| border::is_undecided(peers.history, response.headers())) {
+        return Err(RequestError::Incompatible("it is not known yet whether it has this member's history".to_owned()));
+    }
     let status = response.status();
     let body = read_body(response).await?;
     if status != StatusCode::OK {
