@@ -144,6 +144,9 @@ impl Aid {
     /// The error says what the applicant waits for.
     async fn sponsor(&self, plea: &Plea, applicant: &Applicant) -> Result<Verdict, String> {
         let (node, urls) = (self.node(), &applicant.peer_urls);
+        if node.is_learner() {
+            return Err("it is a learner, and cannot vouch for the voters' data".to_owned());
+        }
         let _turn = self.applicants.try_acquire().map_err(|_| "it is busy with another member")?;
         let has_quorum = node.status().leader != 0 && node.confirm().await.is_ok();
         loop {
@@ -185,8 +188,9 @@ impl Aid {
     fn unsound(&self) -> Vec<(u64, Condition)> {
         let (node, alarms) = (self.node(), self.node().raised_alarms());
         let corrupt = alarms.iter().filter(|it| it.alarm() == AlarmType::Corrupt);
+        let seen = node.upkeep.seen();
         let has_lost_data =
-            node.newest(Clearance::MEMBER).known_damage() > 0 || node.upkeep.seen().files_lost.is_some();
+            node.newest(Clearance::MEMBER).known_damage() > 0 || seen.files_lost.or(seen.store_damage).is_some();
         let damaged = has_lost_data.then_some((node.member_id, Condition::Damaged));
         let absent =
             self.reconfigure.check(|checks| checks.unhealthy_voters()).into_iter().map(|id| (id, Condition::Absent));
