@@ -76,7 +76,12 @@ pub(crate) async fn keep_notes(node: Arc<Node>, files: Files) {
         let membership = memberships.borrow_and_update().clone();
         if membership.member(node.member_id).is_some() {
             let (files, peers) = (files.clone(), Peers::of(node.member_id, node.cluster_id, &membership));
-            let note = move || files.set_history(membership.history()).and_then(|()| files.set_peers(&peers));
+            let own = node.clone();
+            let note = move || {
+                // After this look, the disk refuses to write into a volume that was mounted over the directory.
+                own.upkeep.look_for_files();
+                files.set_history(membership.history()).and_then(|()| files.set_peers(&peers))
+            };
             if let Ok(Err(error)) = run_blocking(note).await {
                 warn!(%error, "failed to note the peers for a repair; a damaged member would ask those of its flags");
             }
