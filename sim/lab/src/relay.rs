@@ -51,6 +51,9 @@ async fn connection(lab: Rc<Lab>, to: u64, socket: TcpStream) -> Result<(), Erro
     socket.set_nodelay(true)?;
     let caller = Caller::of(&socket)?;
     let stream = match &lab.tls {
+        // Each peer dials a stopped member 20 times a second. On a busy machine, these handshakes would delay all links
+        // by more than an election timeout. Only a caller behind a cut must not notice the end of the process.
+        Some(_) if lab.member(to).process.borrow().is_none() && !has_cut(&lab, to) => return Ok(()),
         Some(tls) => Stream::Tls(Box::new(tls.server.accept(Stream::Tcp(socket)).await?)),
         None => Stream::Tcp(socket),
     };
@@ -58,13 +61,17 @@ async fn connection(lab: Rc<Lab>, to: u64, socket: TcpStream) -> Result<(), Erro
     Ok(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await?)
 }
 
+fn has_cut(lab: &Lab, member: u64) -> bool {
+    let mut links = (1..=lab.knobs.machines()).flat_map(|other| [(other, member), (member, other)]);
+    links.any(|link| lab.wire.state(link) == LinkState::Cut)
+}
+
 /// An error closes the connection.
 async fn answer(lab: Rc<Lab>, to: u64, caller: &Caller, request: Request<Incoming>) -> Result<Response<Body>, Error> {
     let urls = request.headers().get("x-peerurls");
     let named = lab.members.iter().find(|member| urls.is_some_and(|urls| *urls == member.relay_url));
     let path = request.uri().path().to_owned();
-    let is_cut = |other| [(other, to), (to, other)].iter().any(|link| lab.wire.state(*link) == LinkState::Cut);
-    let matters = || path.starts_with("/raft") && path != "/raft/probing" || (1..=lab.knobs.machines()).any(is_cut);
+    let matters = || path.starts_with("/raft") && path != "/raft/probing" || has_cut(&lab, to);
     let from = match named {
         Some(member) => member.number,
         None if matters() => caller.member(&lab).await.unwrap_or(to),
