@@ -162,7 +162,7 @@ impl GuardDriver {
         let (node, membership) = (&self.node, self.node.membership());
         let local @ Local { cluster_id, .. } = Local { member_id: node.member_id, cluster_id: node.cluster_id };
         for url in &membership.member(node.cluster.via(peer.id)?)?.peer_urls {
-            match peer::members_through(&node.dialer, local, (url, peer.id), ASK_TIMEOUT).await {
+            match peer::members_through(&node.dialer, (local, self.claim(peer.id)), (url, peer.id), ASK_TIMEOUT).await {
                 Some(members) if members.is_empty() => return Some(Answer::NoMembers),
                 Some(members) => return Some(listing(cluster_id, members)),
                 None => {}

@@ -155,6 +155,6 @@ pub(super) fn mismatch(caller: History, called: History) -> String {
     format!("that member belongs to history {}, but this one to {}", called.shown(), caller.shown())
 }
 
-fn claim_in(headers: &HeaderMap) -> Option<Claim> {
+pub(super) fn claim_in(headers: &HeaderMap) -> Option<Claim> {
     serde_json::from_str(text(headers, &X_CLAIM)?).ok()
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
+use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::guard::Local;
 use lockstep_host::net::dialer::Dialer;
 use lockstep_host::net::http1::Connection;
@@ -16,10 +17,10 @@ use lockstep_host::net::http1::Connection;
 use super::client::{RemoteMember, RequestError, get, get_with, read_body, within};
 use super::conn::{PeerUrl, connect, request};
 use super::http::{Answer, collect};
-use super::identity::{X_ETCD_CLUSTER_ID, X_SERVER_FROM, hex, hex_value, parse_hex, text};
+use super::identity::{X_ETCD_CLUSTER_ID, X_SERVER_FROM, hex, parse_hex, text};
 use super::own::Peers;
 use super::remote::Remote;
-use super::{READ_TIMEOUT, Shared, lease, snapshot};
+use super::{READ_TIMEOUT, Shared, border, lease, snapshot};
 
 pub(super) const PREFIX: &str = "/lockstep/relay/";
 const MEMBERS_PATH: &str = "/members";
@@ -36,13 +37,12 @@ pub(super) fn path(destination: u64, path: &str) -> String {
 /// Asks the member at `url` for the members that `destination` lists, which it has found to be of this cluster.
 pub(crate) async fn members_through(
     dialer: &Dialer,
-    local: Local,
+    (local, claim): (Local, Claim),
     (url, destination): (&str, u64),
     limit: Duration,
 ) -> Option<Vec<RemoteMember>> {
-    let headers = [(X_SERVER_FROM, hex_value(local.member_id)), (X_ETCD_CLUSTER_ID, hex_value(local.cluster_id))];
     let (url, path) = (url.parse().ok()?, path(destination, MEMBERS_PATH));
-    let (_, body) = get_with(dialer, &url, &path, HeaderMap::from_iter(headers), limit).await.ok()?;
+    let (_, body) = get_with(dialer, &url, &path, border::introduction(local, claim), limit).await.ok()?;
     serde_json::from_slice::<Option<_>>(&body).ok().map(Option::unwrap_or_default)
 }
 
@@ -68,7 +68,11 @@ pub(super) async fn serve(shared: &Shared, request: Request<Incoming>, rest: &st
             }
         }
         (Method::GET, MEMBERS_PATH) => {
-            let answer = get(&shared.dialer, &url, path, READ_TIMEOUT).await;
+            // With the origin's claim, a member of another history refuses as it would on the direct link.
+            let local = Local { member_id: origin.id(), cluster_id: shared.identity.cluster_id };
+            let claim = border::claim_in(request.headers()).filter(|claim| !claim.history.is_unknown());
+            let headers = claim.map(|claim| border::introduction(local, claim)).unwrap_or_default();
+            let answer = get_with(&shared.dialer, &url, path, headers, READ_TIMEOUT).await;
             answer.and_then(|(headers, body)| {
                 Peers::of(&shared.dialer, shared.identity.cluster_id)
                     .check_answer(&headers)
