@@ -16,6 +16,7 @@ use crate::node::Node;
 use crate::node::releases::generation_to_announce;
 use crate::peer::{self, Peers};
 
+pub(crate) const INCOMPATIBLE: &str = "incompatible with current running cluster";
 pub(super) const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time after which an etcd that has not told its release is asked again.
 const ASK_AGAIN: Duration = Duration::from_secs(5);
@@ -168,10 +169,10 @@ fn check_release(id: u64, peer_urls: &[String], release: &str) -> Result<(), Str
     ))
 }
 
-/// Checks that this member can join the cluster of `members`. At least one of them must report the cluster version.
+/// Checks that this member can join the cluster of `members`, and returns whether one has reported the cluster version.
 /// None may report a cluster version later than this member supports, and none may run a release older than
 /// [`Version::OLDEST_PEER`].
-pub(crate) async fn check_versions(peers: Peers<'_>, members: &[peer::RemoteMember]) -> Result<(), String> {
+pub(crate) async fn check_versions(peers: Peers<'_>, members: &[peer::RemoteMember]) -> Result<bool, String> {
     let mut fits = false;
     for member in members {
         let Ok(versions) = peers.version(&member.peer_urls, VERSION_TIMEOUT).await else { continue };
@@ -184,9 +185,9 @@ pub(crate) async fn check_versions(peers: Peers<'_>, members: &[peer::RemoteMemb
                 "remote-member-id" = %id, "remote-member-cluster-version" = %versions.cluster,
                 "cluster version of remote member is not compatible"
             );
-            return Err("incompatible with current running cluster".to_owned());
+            return Err(INCOMPATIBLE.to_owned());
         }
         fits = true;
     }
-    if fits { Ok(()) } else { Err("incompatible with current running cluster".to_owned()) }
+    Ok(fits)
 }

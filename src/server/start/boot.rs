@@ -58,7 +58,7 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
             Ok(started) => return Ok(started),
             Err(error) => error,
         };
-        let (part, reason) = (Part::of(&error), error.to_string());
+        let (part, reason) = (Part::of(&error).filter(|_| !forces), error.to_string());
         disks.lock_log(config)?;
         let damage = Damage { part: part.ok_or_else(|| with_doctor(&reason))?, reason, is_old_copy: false };
         repairs.repair(damage, Symptom::of(&error)).await?;
@@ -191,7 +191,7 @@ async fn identify_cluster(
     if config.auto_rejoin
         && let Some(Place { member_id, cluster_id, members }) = repairs.find_place(config, owner).await?
     {
-        return enter(dialer, Local { member_id, cluster_id }, members.into_iter().map(remote), boot_config).await;
+        return enter(repairs, Local { member_id, cluster_id }, members.into_iter().map(remote), boot_config).await;
     }
     if !config.joins {
         identify_initial_members(config, dialer, boot_config).await?;
@@ -209,23 +209,25 @@ async fn identify_cluster(
     let (asked, of) = (config.clone(), existing.clone());
     let joined = tokio::task::spawn_blocking(move || asked.join(&of)).await;
     let local = Local { member_id: joined.map_err(|e| e.to_string())??, cluster_id: existing.cluster_id };
-    enter(dialer, local, existing.members.into_iter(), boot_config).await
+    enter(repairs, local, existing.members.into_iter(), boot_config).await
 }
 
 /// Makes `boot_config` that of a member which joins these members, and returns the others.
 async fn enter(
-    dialer: &Dialer,
+    Repairs { config, dialer, .. }: &Repairs<'_>,
     Local { member_id, cluster_id }: Local,
     members: impl Iterator<Item = RemoteMember>,
     boot_config: &mut boot::Config,
 ) -> Result<Vec<RemoteMember>, Error> {
     (boot_config.member_id, boot_config.cluster_id, boot_config.joins) = (member_id, cluster_id, true);
     let others: Vec<RemoteMember> = members.filter(|m| m.id != member_id).collect();
-    match versions::check_versions(peer::Peers::of(dialer, cluster_id), &others).await {
-        // A cluster has no version before its first quorum.
-        Err(why) if !is_restored(dialer, cluster_id, &others).await => Err(why.into()),
-        _ => Ok(others),
+    let has_version = versions::check_versions(peer::Peers::of(dialer, cluster_id), &others).await?;
+    // etcd takes silence for a mismatch. But nobody watches a member that rejoins, and its guard checks the release of
+    // the first peer that answers. A restored cluster has no version before its first quorum.
+    if has_version || config.auto_rejoin || is_restored(dialer, cluster_id, &others).await {
+        return Ok(others);
     }
+    Err(versions::INCOMPATIBLE.to_owned().into())
 }
 
 /// Whether one of these members has restored data, and waits for its first quorum.

@@ -49,7 +49,7 @@ impl Repairs<'_> {
     /// After `Ok`, the boot is tried again.
     pub(super) async fn repair(&self, Damage { part, reason, .. }: Damage, symptom: Symptom) -> Result<(), String> {
         let setup = self.setup(&self.config.initial_cluster);
-        if self.config.force_new_cluster || !setup.asks_peers(part) {
+        if !setup.asks_peers(part) {
             return Err(with_doctor(reason));
         }
         error!(error = reason, "the data of this member is damaged; asking its peers for help");

@@ -1,5 +1,8 @@
 //! What is checked before a member is removed, and what a member remembers.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+
 use super::*;
 use crate::recovery::one_command::at;
 use crate::recovery::replace::add_learner;
@@ -99,11 +102,41 @@ fn a_flag_that_is_left_over_from_a_recovery_does_not_split_the_cluster_again() {
     cluster.start_all();
     await_whole(&mut cluster);
     assert!(cluster.members[0].log().contains("New cluster: ID"));
-    for (n, stop) in [Process::kill, wipe].into_iter().enumerate() {
+    let damage = |member: &mut Process| {
+        member.kill();
+        std::fs::write(member.data_dir.join(STORE_PATH), noise(8_192)).expect("the store");
+    };
+    for (n, stop) in [Process::kill, damage, wipe].into_iter().enumerate() {
         stop(&mut cluster.members[0]);
         cluster.set(1, n.to_string(), "");
         cluster.members[0].spawn();
         await_whole(&mut cluster);
         assert!(cluster.value(0, n.to_string()).is_some());
     }
+}
+
+/// The network has failed between a member's questions for its place and for the cluster version.
+#[test]
+fn a_member_that_has_found_its_place_does_not_take_silence_for_another_version() {
+    let mut cluster = Cluster::lockstep(1, &[]);
+    let new = cluster.newcomer(&[0], &[REJOIN]);
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let peer_url = format!("http://{}", listener.local_addr().expect("an address"));
+    let member = &mut cluster.members[new];
+    let own_url = member.peer_url();
+    member.add_flags(&[&format!("--initial-cluster=m0={peer_url},m1={own_url}")]);
+    let list = format!(r#"[{{"id":1,"name":"m0","peerURLs":["{peer_url}"]}},{{"id":2,"peerURLs":["{own_url}"]}}]"#);
+    std::thread::spawn(move || {
+        for mut socket in listener.incoming().flatten() {
+            let lines = BufReader::new(&socket).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+            let head = String::from_iter(lines);
+            let status = if head.starts_with("GET /members ") { "200 OK" } else { "404 Not Found" };
+            if !head.starts_with("GET /version ") {
+                let headers = format!("X-Etcd-Cluster-ID: 1\r\nContent-Length: {}", list.len());
+                let _ = socket.write_all(format!("HTTP/1.1 {status}\r\n{headers}\r\n\r\n{list}").as_bytes());
+            }
+        }
+    });
+    member.spawn();
+    eventually("the boot", || member.log().contains("starting local member"));
 }
