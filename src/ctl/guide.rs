@@ -1,4 +1,4 @@
-//! The parts of the help that stand beside the command tree: tasks, examples and exit codes.
+//! The parts of the help that stand beside the command tree: tasks, details, examples and exit codes.
 
 use std::collections::BTreeMap;
 
@@ -155,6 +155,42 @@ const OWN: &[(&str, &[&str], &[Code])] = &[
     ),
     ("verify", &["--data-dir default.etcd"], &[(1, "the directory is damaged or in use, or another error")]),
 ];
+
+/// Rules, limits and formats that follow the description of these commands, in this order.
+const DETAILS: &[(&[&str], &str)] = &[
+    (&["archive drill"], include_str!("guide/archive-drill.txt")),
+    (&["archive list"], include_str!("guide/archive-list.txt")),
+    (&["archive prune"], include_str!("guide/archive-prune.txt")),
+    (&["archive restore"], include_str!("guide/archive-restore.txt")),
+    (&["archive verify"], include_str!("guide/archive-verify.txt")),
+    (&["backups list"], include_str!("guide/backups-list.txt")),
+    (&["backups now"], include_str!("guide/backups-now.txt")),
+    (&["backups verify"], include_str!("guide/backups-verify.txt")),
+    (&["cluster recover"], include_str!("guide/cluster-recover.txt")),
+    (&["defrag"], include_str!("guide/defrag.txt")),
+    (&["doctor"], include_str!("guide/doctor.txt")),
+    (&["export"], include_str!("guide/export.txt")),
+    (&["endpoint hashkv"], include_str!("guide/hashkv.txt")),
+    (&["import"], include_str!("guide/import.txt")),
+    (&["make-mirror"], include_str!("guide/make-mirror.txt")),
+    (&["member replace"], include_str!("guide/member-replace.txt")),
+    (&["migrate"], include_str!("guide/migrate.txt")),
+    (&["salvage"], include_str!("guide/salvage.txt")),
+    (&["snapshot restore"], include_str!("guide/snapshot-restore.txt")),
+    (&["snapshot status"], include_str!("guide/snapshot-status.txt")),
+    (&["tenant add"], include_str!("guide/tenant.txt")),
+    (&["top"], include_str!("guide/top.txt")),
+    (&["undo"], include_str!("guide/undo.txt")),
+    (&["member replace", "member retain"], include_str!("guide/removal.txt")),
+    (&["diff", "history"], include_str!("guide/see-undo.txt")),
+    (&["archive restore", "undo"], include_str!("guide/times.txt")),
+];
+
+/// A command's own description, followed by its [`DETAILS`].
+pub(crate) fn description(command: &str, own: &str) -> String {
+    let details = DETAILS.iter().filter(|(names, _)| names.contains(&command)).map(|(_, text)| text.trim_end());
+    Vec::from_iter([own].into_iter().chain(details).filter(|text| !text.is_empty())).join("\n\n")
+}
 
 /// Lists commands, given by name and summary, under their tasks. Only the line of a command begins with a tab.
 pub(crate) fn by_task(mut commands: Vec<(String, &str)>) -> String {

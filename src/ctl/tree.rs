@@ -188,9 +188,10 @@ pub fn help(path: &[&'static Command], program: &str) -> String {
         }
         text.push('\n');
     }
-    if !command.long.is_empty() {
+    let description = guide::description(&title, command.long);
+    if !description.is_empty() {
         text.push_str("DESCRIPTION:\n");
-        command.long.lines().for_each(|line| text.push_str(&format!("\t{line}\n")));
+        description.lines().for_each(|line| text.push_str(&format!("\t{line}\n")));
         text.push('\n');
     }
     text.push_str(&guide::examples_and_codes(&title, program));

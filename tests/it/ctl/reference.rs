@@ -6,9 +6,11 @@ use std::path::Path;
 use crate::util::process::{command, lockstepctl, run_to_end};
 
 const PAGE: &str = "docs/reference/commands.md";
-const UPDATE: &str = "LOCKSTEP_UPDATE_DOCS=1 make test ARGS=ctl::reference";
+const UPDATE: &str = "make docs";
 const INTRODUCTION: &str = "\
 # Commands of lockstepctl
+
+<!-- Generated from `--help` by `make docs`. -->
 
 `lockstepctl` has the commands of etcdctl and etcdutl, and adds its own. [Client differences](client-differences.md)
 lists where it behaves differently. With `ETCDCTL_API=2` it has the [commands of the v2 API](v2-commands.md) instead.
@@ -21,15 +23,19 @@ and below, a flag is shown with its default.
 ";
 
 #[test]
-fn the_reference_equals_the_help() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE);
-    let expected = page();
+fn the_page_is_current() {
+    assert_current(PAGE, &page());
+}
+
+/// Compares a generated page with its file, or updates that file.
+pub fn assert_current(page: &str, expected: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
     if std::env::var_os("LOCKSTEP_UPDATE_DOCS").is_some() {
-        std::fs::write(&path, &expected).unwrap();
+        std::fs::write(&path, expected).unwrap();
     }
     let actual = std::fs::read_to_string(&path).unwrap();
     let difference = actual.lines().zip(expected.lines()).find(|(in_page, in_help)| in_page != in_help);
-    assert!(actual == expected, "{PAGE} is out of date; run `{UPDATE}`. First difference: {difference:?}");
+    assert!(actual == expected, "{page} is out of date; run `{UPDATE}`. First difference: {difference:?}");
 }
 
 fn page() -> String {
@@ -37,7 +43,7 @@ fn page() -> String {
     let commands = commands(&overview);
     assert!(commands.len() > 50, "commands are missing from:\n{overview}");
 
-    let mut page = format!("{INTRODUCTION}\nThis page is generated from `--help`, by `{UPDATE}`.\n\n");
+    let mut page = format!("{INTRODUCTION}\n");
     page += "| task | command | what it does |\n| --- | --- | --- |\n";
     let mut last_task = "";
     for &[task, name, summary] in &commands {
