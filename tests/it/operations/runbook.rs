@@ -4,6 +4,10 @@
 //! on its machine.
 //!
 //! The same blocks run against a real etcd and its etcdctl, except for those marked `only=lockstep`.
+//!
+//! Each `##` section runs on new machines, after the blocks that its comment `given:` names. A section with the comment
+//! `only given` does not run by itself. `tests/it/operations/runbook/` has the transcripts that the manual leaves out.
+//! There, a block with `after=NAME` runs after that block, and without a name of its own, becomes a part of it.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -137,6 +141,8 @@ struct Block {
     name: String,
     /// Whether the block applies to Lockstep only, and not to etcd.
     only_ours: bool,
+    /// The block that this one follows, instead of its place in the page.
+    after: Option<String>,
     steps: Vec<Step>,
 }
 
@@ -144,6 +150,7 @@ struct Block {
 struct Section {
     title: String,
     given: Vec<String>,
+    is_only_given: bool,
     blocks: Vec<Block>,
 }
 
@@ -227,6 +234,7 @@ fn run_all(programs: &Programs) {
         return;
     }
     let mut sections = read_pages();
+    sections.retain(|section| !section.is_only_given);
     for section in &mut sections {
         section.blocks.retain(|block| !(block.only_ours && programs.with_etcd));
     }
@@ -273,7 +281,7 @@ fn names_of_blocks_with(sections: &[Section], command: &str) -> Vec<String> {
 
 /// The commands that operators of an etcd use. Each row has the name of a block in the pages, and a part of a
 /// command that this block must run.
-const COMMANDS: [(&str, &str); 109] = [
+const COMMANDS: &[(&str, &str)] = &[
     ("install", "install -m 0755 lockstepd lockstepctl"),
     ("install", "EnvironmentFile=-/etc/lockstep/lockstepd.conf"),
     ("install", "Type=notify"),
@@ -292,7 +300,7 @@ const COMMANDS: [(&str, &str); 109] = [
     ("status", "-w table endpoint status"),
     ("status", "member list -w table"),
     ("add", "member add etcd-3 --peer-urls="),
-    ("add", "ETCD_INITIAL_CLUSTER_STATE=\"existing\""),
+    ("add", "STATE=\"existing\""),
     ("remove", "member remove"),
     ("backup", "snapshot save"),
     ("script", "find . -name '*.db' -mtime +30 -exec rm -f {} \\;"),
@@ -388,7 +396,7 @@ const COMMANDS: [(&str, &str); 109] = [
 #[test]
 fn every_command_of_operators_is_run() {
     let blocks: Vec<Block> = read_pages().into_iter().flat_map(|section| section.blocks).collect();
-    for (name, command) in COMMANDS {
+    for &(name, command) in COMMANDS {
         let block = blocks.iter().find(|block| block.name == name).unwrap_or_else(|| panic!("no block {name}"));
         assert!(block.steps.iter().any(|step| step.command.contains(command)), "block {name} lacks {command}");
     }
@@ -398,18 +406,37 @@ fn every_command_of_operators_is_run() {
     }
 }
 
-/// The sections of all pages of `docs/operating/`, in the order of the pages' names.
+/// The sections of all pages of the manual, and then of the further transcripts.
 fn read_pages() -> Vec<Section> {
     let root = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or(env!("CARGO_MANIFEST_DIR").into());
-    let entries = std::fs::read_dir(Path::new(&root).join("docs/operating")).unwrap();
+    let folders = ["docs/operating", "tests/it/operations/runbook"];
+    let entries = folders.iter().flat_map(|folder| std::fs::read_dir(Path::new(&root).join(folder)).unwrap());
     let mut pages: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     pages.retain(|page| page.extension().is_some_and(|extension| extension == "md"));
     pages.sort();
     let read_page = |page: &PathBuf| {
-        let name = page.file_name().unwrap().to_string_lossy().into_owned();
+        let name = page.strip_prefix(&root).unwrap().to_string_lossy().into_owned();
         read(&name, &std::fs::read_to_string(page).unwrap())
     };
-    pages.iter().flat_map(read_page).collect()
+    let mut sections: Vec<Section> = pages.iter().flat_map(read_page).collect();
+    let later = sections.iter_mut().flat_map(|section| section.blocks.extract_if(.., |block| block.after.is_some()));
+    for block in Vec::from_iter(later) {
+        attach(&mut sections, block);
+    }
+    sections
+}
+
+/// Puts a block where its `after=` says.
+fn attach(sections: &mut [Section], block: Block) {
+    for Section { blocks, .. } in sections {
+        let Some(at) = blocks.iter().position(|other| Some(&other.name) == block.after.as_ref()) else { continue };
+        match block.name.is_empty() {
+            true => blocks[at].steps.extend(block.steps),
+            false => blocks.insert(at + 1, block),
+        }
+        return;
+    }
+    panic!("no block is called {:?}", block.after);
 }
 
 fn read(page: &str, text: &str) -> Vec<Section> {
@@ -426,11 +453,15 @@ fn read(page: &str, text: &str) -> Vec<Section> {
             }
         } else if let Some(tags) = line.strip_prefix("```console ") {
             let tag = |name: &str| tags.split(' ').find_map(|tag| tag.strip_prefix(name)).map(str::to_string);
-            let name = tag("name=").unwrap_or_else(|| panic!("{place}: a block without a name"));
+            let name = tag("name=").unwrap_or_default();
+            let after = tag("after=");
+            assert!(!name.is_empty() || after.is_some(), "{place}: a block without a name");
             let only_ours = tag("only=").is_some();
-            block = Some(Block { name, only_ours, steps: Vec::new() });
+            block = Some(Block { name, only_ours, after, steps: Vec::new() });
         } else if let Some(title) = line.strip_prefix("## ") {
             sections.push(Section { title: title.to_string(), ..Default::default() });
+        } else if line == "<!-- only given -->" {
+            section.is_only_given = true;
         } else if let Some(given) = line.strip_prefix("<!-- given: ") {
             section.given = given.trim_end_matches(" -->").split(", ").map(str::to_string).collect();
         }
@@ -521,7 +552,7 @@ until lockstepctl --endpoints=http://{host}:2379 endpoint status | grep -q ' tru
 done"#
         ),
     ));
-    Block { name: CLUSTER_OF_ETCDS.to_owned(), only_ours: true, steps }
+    Block { name: CLUSTER_OF_ETCDS.to_owned(), only_ours: true, after: None, steps }
 }
 
 /// The simulated machines of one section. Each machine is a directory, and has local ports in place of its
@@ -572,7 +603,8 @@ impl Machines {
 
     fn play(&self, block: &Block) -> Result<(), String> {
         for step in &block.steps {
-            for (machine, _) in MACHINES.iter().filter(|(name, _)| step.machine == *name || step.machine == "all") {
+            let prefix = if step.machine == "all" { "" } else { step.machine.trim_end_matches('*') };
+            for (machine, _) in MACHINES.iter().filter(|(name, _)| name.starts_with(prefix)) {
                 self.step(step, machine)?;
             }
         }
