@@ -1,5 +1,5 @@
 //! What a member reports about its cluster and itself. `/status.json` has these fields; their names are documented in
-//! `docs/operating/monitoring.md`, and programs rely on them.
+//! `docs/reference/telemetry.md`, and programs rely on them.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

@@ -1,12 +1,13 @@
 //! The alert rules and the dashboard in `dist/monitoring/` use only metrics and labels that a running member exports,
 //! and `docs/operating/alerts.md` has a section for each alert. `tests/monitoring/run.py` loads both into a real
-//! Prometheus.
+//! Prometheus. `docs/reference/metrics.md` is generated from the same member.
 
 use std::path::Path;
 
 use lockstep_proto::etcdserverpb as pb;
 use serde_json::Value;
 
+use crate::ctl::reference::assert_current;
 use crate::util::STEADY_WITHOUT_FSYNC;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::metrics::Page;
@@ -17,6 +18,18 @@ const OF_PROMETHEUS: &[&str] = &["up", "ALERTS"];
 const OF_TARGETS: &[&str] = &["job", "instance"];
 
 const SEVERITIES: &[&str] = &["critical", "warning", "info"];
+
+const INTRODUCTION: &str = "\
+# Metrics
+
+<!-- Generated from a member's `/metrics` by `make docs`. -->
+
+A member exports [etcd's metrics](compatibility.md#metrics), and these of its own. [Telemetry](telemetry.md#metrics) has
+notes on both.
+
+| metric and labels | type | meaning |
+| --- | --- | --- |
+";
 
 struct Alert {
     name: String,
@@ -88,6 +101,19 @@ fn every_metric_in_rules_and_dashboard_exists() {
         }
     }
     assert!(missing.is_empty(), "a member does not export these:\n{}", missing.join("\n"));
+}
+
+#[test]
+fn the_metrics_page_is_current() {
+    let exported = page_of_a_member();
+    let mut page = INTRODUCTION.to_owned();
+    for (name, (help, kind)) in exported.families.iter().filter(|(name, _)| name.starts_with("lockstep_")) {
+        // The samples of a histogram have longer names, and the label `le`.
+        let shapes = exported.shape(name);
+        let sample = shapes.iter().find(|shape| shape.starts_with(&format!("{name}{{"))).unwrap_or(name);
+        page += &format!("| `{sample}` | {kind} | {help} |\n");
+    }
+    assert_current("docs/reference/metrics.md", &page);
 }
 
 #[test]

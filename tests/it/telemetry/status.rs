@@ -63,7 +63,7 @@ fn fields(value: &Value, path: &str, found: &mut BTreeSet<String>) {
 
 /// The fields in the first cells of the table in the docs.
 fn documented() -> BTreeSet<String> {
-    let page = include_str!("../../../docs/operating/monitoring.md");
+    let page = include_str!("../../../docs/reference/telemetry.md");
     let table = page.split("| field | meaning |").nth(1).expect("the table").split("\n\n").next().expect("its end");
     let cells = table.lines().filter_map(|row| row.split('|').nth(1));
     let names = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).map(str::to_owned);
