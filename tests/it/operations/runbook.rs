@@ -314,6 +314,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("archive", "archive verify"),
     ("archive-drill", "archive drill"),
     ("archive-restore", "--to-revision"),
+    ("app-keys", "put /app/size"),
     ("undo", "history /app/size"),
     ("undo", "diff --prefix"),
     ("undo", "undo --prefix"),
