@@ -331,6 +331,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("compaction", "--rev=7"),
     ("auto-compaction", "ETCD_AUTO_COMPACTION_RETENTION=1"),
     ("defrag", "defrag --cluster"),
+    ("fill", "ETCD_QUOTA_BACKEND_BYTES"),
     ("nospace", "alarm list"),
     ("nospace", "alarm disarm"),
     ("cfssl", "cfssl print-defaults config > config.json"),
