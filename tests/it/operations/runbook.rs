@@ -344,6 +344,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("tls-settings", "ETCD_CLIENT_CERT_AUTH=\"true\""),
     ("move-ca-key", "mv ca-key.pem"),
     ("pki", "lockstepctl pki issue"),
+    ("pki-output", "lockstepctl pki ca"),
     ("users", "auth enable"),
     ("pki-renew", "lockstepctl pki renew"),
     ("pki-revoke", "lockstepctl pki revoke"),

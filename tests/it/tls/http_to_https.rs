@@ -1,4 +1,4 @@
-//! A running cluster begins to use TLS, member by member, while clients write. `docs/operating/tls-clusters.md` has
+//! A running cluster begins to use TLS, member by member, while clients write. `docs/operating/tls.md` has
 //! the same steps for operators, and `runbook` runs them with a real etcd, too.
 
 use std::collections::BTreeMap;
