@@ -419,8 +419,9 @@ impl Applier {
     /// Applies a membership change. Consensus receives only accepted changes. The entry of a refused change has no
     /// effect on raft's configuration. Returns whether the change was accepted.
     fn apply_conf_change(&mut self, change: raftpb::ConfChange, step: &mut Step) -> bool {
-        let id = change.id();
+        let (id, history) = (change.id(), self.membership.history());
         let changed = Arc::make_mut(&mut self.membership).apply_conf_change(&mut self.store, &change);
+        step.membership |= self.membership.history() != history;
         if changed.is_ok() {
             step.membership = true;
             let conf_state = self.membership.conf_state();

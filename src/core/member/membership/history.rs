@@ -174,11 +174,11 @@ impl Membership {
         }
     }
 
-    /// Applies the context of a removal.
-    pub(super) fn follow_removal(&mut self, store: &mut Store, context: &[u8]) {
-        match std::str::from_utf8(context).ok().and_then(History::in_entry) {
-            Some(forced) => self.set_history(store, forced),
-            None => self.inherit_if_unnamed(store),
+    /// Applies the context of a forced removal, even if an earlier entry has removed that member: the note beside the
+    /// log has this history already.
+    pub(super) fn follow_force(&mut self, store: &mut Store, context: &[u8]) {
+        if let Some(forced) = std::str::from_utf8(context).ok().and_then(History::in_entry) {
+            self.set_history(store, forced);
         }
     }
 
@@ -204,7 +204,7 @@ impl Membership {
         }
     }
 
-    fn inherit_if_unnamed(&mut self, store: &mut Store) {
+    pub(super) fn inherit_if_unnamed(&mut self, store: &mut Store) {
         if self.members.keys().all(|id| self.unnamed.contains(id)) {
             self.set_history(store, History::INHERITED);
         }

@@ -210,8 +210,9 @@ impl Membership {
     }
 
     /// Applies a conf change, or refuses it and changes nothing. The checks and their order are the same as in etcd,
-    /// except that only Lockstep checks whether a voter remains.
+    /// except that only Lockstep checks whether a voter remains. A forced removal begins its history in any case.
     pub fn apply_conf_change(&mut self, store: &mut Store, change: &raftpb::ConfChange) -> Result<(), EtcdError> {
+        self.follow_force(store, change.context());
         let done = self.change(store, change);
         sometimes!(done.is_err(), "change of the membership refused");
         done
@@ -256,7 +257,7 @@ impl Membership {
                 self.removed.insert(id);
                 store.bucket_delete(Bucket::Members, hex(id).as_bytes());
                 store.bucket_put(Bucket::MembersRemoved, hex(id).as_bytes(), b"removed");
-                self.follow_removal(store, change.context());
+                self.inherit_if_unnamed(store);
                 sometimes!("member removed");
             }
             T::ConfChangeUpdateNode => {
