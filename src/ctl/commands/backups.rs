@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use lockstep_core::member::repair::with_doctor;
 use lockstep_host::golang::human_bytes;
 use serde_json::{Value, json};
 
@@ -103,7 +104,7 @@ pub fn verify(context: &mut Context) -> Result<(), Failure> {
     context.printer.listing(&VERIFIED_HEAD, rows, &Value::Array(shown))?;
     match bad.is_empty() {
         true => Ok(()),
-        false => Err(failed(format!("damaged: {} of {}: {}", bad.len(), paths.len(), bad.join(", ")))),
+        false => Err(failed(with_doctor(format!("damaged: {} of {}: {}", bad.len(), paths.len(), bad.join(", "))))),
     }
 }
 

@@ -26,6 +26,7 @@ use lockstep_core::member::summary::Summary;
 use lockstep_core::mvcc::{self, Store};
 use lockstep_core::ports::disk::Disk;
 use lockstep_core::wal;
+use lockstep_host::datadir::damage::Damage;
 use lockstep_proto::raftpb::Entry;
 
 use super::alarms::Noting;
@@ -104,7 +105,7 @@ pub enum Error {
     Etcd(#[from] etcd_dir::Error),
     #[error("{}", .0.advised())]
     Look(#[from] inspect::Error),
-    #[error(transparent)]
+    #[error("{}", .0.advised())]
     Store(#[from] store::Error),
     #[error(transparent)]
     Replay(#[from] replay::Error),

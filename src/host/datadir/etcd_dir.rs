@@ -31,11 +31,13 @@ use lockstep_core::interop::wal::{self, Log, Mark, Metadata};
 use lockstep_core::member::apply::v2;
 use lockstep_core::member::lease::min_ttl_s;
 use lockstep_core::member::membership::history;
+use lockstep_core::member::repair::with_doctor;
 use lockstep_core::mvcc::Bucket;
 use lockstep_core::ports::disk::Disk;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::{Entry, EntryType, HardState};
 
+use super::damage::Damage;
 use super::directory::MEMBER;
 use super::file::{self, Snapshot, Watched, reason};
 use super::prepared::Origin;
@@ -55,13 +57,13 @@ pub enum Error {
     Refused(String),
     #[error(transparent)]
     File(#[from] file::Error),
-    #[error(transparent)]
+    #[error("{}", .0.advised())]
     Database(#[from] etcd::Error),
-    #[error(transparent)]
+    #[error("{}", .0.advised())]
     Log(#[from] wal::Error),
     #[error("entry {index} of the write-ahead log: {what}")]
     Entry { index: u64, what: String },
-    #[error(transparent)]
+    #[error("{}", .0.advised())]
     Load(#[from] store::Error),
     #[error(transparent)]
     Replay(#[from] replay::Error),
@@ -120,7 +122,7 @@ impl EtcdDir {
         let snapshot = newest_snapshot(&snap_dir, &log, note)?;
         let at = snapshot.as_ref().map_or((0, 0), |snapshot| (snapshot.index, snapshot.term));
         if log.first_index() > at.0 + 1 {
-            return Err(Error::Refused(format!(
+            return Err(damaged(format!(
                 "the write-ahead log in {} begins with entry {}, and no snapshot (*.snap) covers the entries before \
                  it: copy the whole data directory, or restore from a snapshot",
                 wal_dir.display(),
@@ -131,7 +133,7 @@ impl EtcdDir {
         if let Some(snapshot) = &snapshot {
             check_members(snapshot)?;
             if database.file.is_none() && !is_of_etcd_2(snapshot) {
-                return Err(Error::Refused(format!(
+                return Err(damaged(format!(
                     "{} does not exist, and the log does not reach back to the first key: import another member's \
                      directory, or restore from a snapshot",
                     snap_dir.join("db").display()
@@ -148,7 +150,7 @@ impl EtcdDir {
         let applied = if database.is_backup { 0 } else { database.consistent_index };
         let committed = log.hard_state().commit().max(applied).max(at.0);
         if committed > log.last_index().max(at.0) {
-            return Err(Error::Refused(format!(
+            return Err(damaged(format!(
                 "the write-ahead log in {} ends at entry {}, but entry {committed} was committed: the end of the log \
                  is missing; import another member's directory, or restore from a snapshot",
                 wal_dir.display(),
@@ -275,7 +277,7 @@ impl EtcdDir {
             let entry = self.log.entry(index).map_err(Error::from)?;
             let wrong = |what: String| Error::Entry { index, what };
             if entry.term() < term || entry.term() > self.log.hard_state().term() {
-                return Err(wrong(format!("its term {} is out of order", entry.term())).into());
+                return Err(wrong(with_doctor(format!("its term {} is out of order", entry.term()))).into());
             }
             term = entry.term();
             let entry = self.translated(entry).map_err(wrong)?;
@@ -463,7 +465,7 @@ impl Database {
         }
         let received = snap_dir.join(format!("{snapshot_index:016x}.snap.db"));
         if !received.exists() {
-            return Err(Error::Refused(format!(
+            return Err(damaged(format!(
                 "{} ends at entry {}, but the last raft snapshot is at entry {snapshot_index}: the database is an old \
                  copy; import another member's directory, or restore from a snapshot",
                 path.display(),
@@ -503,12 +505,16 @@ fn check_members(snapshot: &RaftSnapshot) -> Result<(), Error> {
     let configured = sorted([&snapshot.conf_state.voters[..], &snapshot.conf_state.learners].concat());
     let listed = sorted(v2.members.iter().map(|member| member.id).collect());
     if configured != listed {
-        return Err(Error::Refused(format!(
+        return Err(damaged(format!(
             "the raft configuration ({configured:x?}) and the member list ({listed:x?}) in the last raft snapshot \
              differ: save a snapshot of the cluster and restore that instead"
         )));
     }
     Ok(())
+}
+
+fn damaged(text: String) -> Error {
+    Error::Refused(with_doctor(text))
 }
 
 fn names(dir: &Path) -> Result<Vec<String>, Error> {

@@ -10,6 +10,8 @@ use lockstep_core::interop::bbolt::{self, Db};
 use lockstep_core::interop::etcd::{self, Etcd};
 use lockstep_core::interop::{ReadAt, snapshot};
 
+use super::damage::Damage;
+
 /// An open snapshot file, or a bbolt database without a digest at its end.
 #[derive(Debug)]
 pub struct Snapshot {
@@ -25,11 +27,11 @@ pub enum Error {
     Open { doing: &'static str, path: PathBuf, source: io::Error },
     #[error("{}: {detail}", path.display())]
     NoFile { path: PathBuf, detail: &'static str },
-    #[error(transparent)]
+    #[error("{}", .0.advised())]
     Digest(#[from] snapshot::Error),
-    #[error(transparent)]
+    #[error("{}", .0.advised())]
     Database(#[from] bbolt::Error),
-    #[error(transparent)]
+    #[error("{}", .0.advised())]
     Etcd(#[from] etcd::Error),
     #[error("{} is in use by a running etcd: stop it first", path.display())]
     InUse { path: PathBuf },

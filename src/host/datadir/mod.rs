@@ -8,8 +8,10 @@
 //! swap        exchanges the files of one program for those of the other
 //! directory   creates a member's data directory atomically
 //! file        random access to a snapshot file, for `interop/`
+//! damage      decides which errors name `doctor`
 //! ```
 
+pub mod damage;
 pub mod directory;
 pub mod etcd_dir;
 pub mod file;

@@ -27,6 +27,7 @@ use lockstep_core::mvcc::{Bucket, META_CONSISTENT_INDEX, META_TERM};
 use lockstep_core::ports::disk::{Disk, DiskFile, Open};
 use serde::{Deserialize, Serialize};
 
+use super::damage::Damage;
 use super::directory::{self, Unfinished, real_disk};
 use super::file::{self, Snapshot, Watched, reason};
 
@@ -61,9 +62,9 @@ pub enum Error {
     Io { doing: &'static str, path: PathBuf, source: io::Error },
     #[error(transparent)]
     Snapshot(#[from] file::Error),
-    #[error(transparent)]
+    #[error("{}", .0.advised())]
     Database(#[from] etcd::Error),
-    #[error(transparent)]
+    #[error("{}", .0.advised())]
     Load(#[from] store::Error),
     #[error("the snapshot does not say at which log entry it was taken: import the directory without --prepare")]
     NoPosition,

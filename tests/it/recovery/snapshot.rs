@@ -400,6 +400,7 @@ fn a_refused_restore_leaves_no_files() {
     std::os::unix::fs::symlink("nowhere", dir.join("dangling")).expect("a link");
     let cases = [
         (file("flipped", &flipped), "", "expected sha256 ["),
+        ("flipped".into(), "", "]; for the next step, run `lockstepctl doctor`\n"),
         (file("bare", database), "", "snapshot missing hash but --skip-hash-check=false"),
         (file("broken", &broken), "--skip-hash-check", "the etcd database is damaged: page 1"),
         (file("short", &good[..good.len() / 2]), "--skip-hash-check", "the etcd database is damaged"),

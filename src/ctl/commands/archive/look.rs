@@ -2,6 +2,7 @@
 
 use lockstep_core::member::archive::catalog::Contents;
 use lockstep_core::member::moments::Moment;
+use lockstep_core::member::repair::with_doctor;
 use lockstep_host::archive::Archive;
 use lockstep_host::golang::human_bytes;
 use lockstep_host::text::time;
@@ -103,7 +104,7 @@ fn verify(context: &mut Context) -> Result<(), Failure> {
         0 if problems.is_empty() => Ok(()),
         0 if objects == 0 => Err(failed("nothing can be restored yet")),
         0 => Err(failed("the newest writes cannot be restored; the leader's log says why they have no snapshot")),
-        _ => Err(failed(format!("objects that are missing or damaged: {damaged}"))),
+        _ => Err(failed(with_doctor(format!("objects that are missing or damaged: {damaged}")))),
     }
 }
 

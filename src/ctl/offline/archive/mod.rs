@@ -22,6 +22,7 @@ use std::sync::Arc;
 use lockstep_core::interop::store::{self, Everything};
 use lockstep_core::member::archive::catalog::Plan;
 use lockstep_core::member::archive::replay::{self, Base, Machine};
+use lockstep_core::member::repair::{DOCTOR, with_doctor};
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::bucket::{self, Bucket};
 use lockstep_core::ports::disk::Disk;
@@ -40,10 +41,11 @@ const DOWNLOAD: &str = "snap/download";
 pub(crate) enum Error {
     #[error("{0}")]
     Refused(String),
-    #[error(transparent)]
+    #[error("{}", advised(.0))]
     Bucket(#[from] bucket::Error),
     #[error(
-        "{source}. The last revision that can be reached from before it is {revision}: restore that with --to-revision"
+        "{source}. The last revision that can be reached from before it is {revision}: restore that with \
+         --to-revision; {DOCTOR}"
     )]
     Broken { source: bucket::Error, revision: i64 },
     #[error(transparent)]
@@ -133,7 +135,7 @@ impl<'a> Rebuilding<'a> {
                     let text = format!(
                         "{error}. No older snapshot leads to this moment, so no revision up to it can be reached"
                     );
-                    return Err(Error::Refused(text));
+                    return Err(Error::Refused(with_doctor(text)));
                 }
                 Err(Error::Bucket(error)) if error.is_damage() => {
                     say(Event::Note(&format!("{error}; using an older snapshot")))
@@ -195,6 +197,10 @@ fn download(bucket: &dyn Bucket, base: Base, path: &Path, say: &mut dyn FnMut(Ev
         say(Event::Downloading { bytes, of: base.bytes });
     }
     Ok(())
+}
+
+fn advised(error: &bucket::Error) -> String {
+    if error.is_damage() { with_doctor(error) } else { error.to_string() }
 }
 
 fn failed(doing: &str, path: &Path, error: &std::io::Error) -> Error {
