@@ -77,7 +77,9 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     missing::disable();
     let (settings, flags) = (Settings::read(context)?, &context.flags);
     let take_survey = || Survey::take(&settings, &flags.list("assume-dead"));
-    let survey = take_survey()?;
+    let mut survey = take_survey()?;
+    let damage = probe::find_damage(&settings, &Vec::from_iter(survey.survivors.iter().map(|one| one.url.clone())));
+    survey.survivors.iter_mut().zip(damage).for_each(|(one, is_damaged)| one.is_corrupt |= is_damaged);
     let read = || Archived::read(archive::open(flags, flags.bytes("archive-url"))?, survey.best());
     let archived = flags.changed("archive-url").then(read).transpose()?;
     show_plan(&survey, archived.as_ref());

@@ -13,10 +13,12 @@ use lockstep_host::net::dialer;
 use lockstep_host::net::tls::Protocol;
 use lockstep_proto::etcdserverpb::{StatusRequest, StatusResponse};
 use serde::Deserialize;
-use tokio::time::timeout;
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
 
 use crate::client::{Client, Log, Settings, block_on, connect};
-use crate::progress::Stages;
+use crate::progress::{Stages, waiting};
+use crate::say_error;
 
 pub(super) const PAGE: &str = "/lockstep/recovery";
 pub(crate) const PAUSE: Duration = Duration::from_millis(250);
@@ -24,6 +26,8 @@ const LIMIT: Duration = Duration::from_secs(3);
 const LATE: &str = "no answer within 3 s";
 /// A member gives up its connection to a frozen or unplugged peer after 5 s.
 const LINK_PATIENCE: Duration = Duration::from_secs(8);
+/// A verification reads all files, so it may take so many times `--command-timeout`.
+const VERIFY_PATIENCE: u32 = 12;
 
 /// What a member says about itself, also without a quorum.
 #[derive(Deserialize)]
@@ -190,6 +194,36 @@ pub(crate) async fn ask(settings: &Settings, url: &str) -> Answer {
     }
 }
 
+/// Has a member verify its log and its store. Returns its page, as an error if the passes have not ended in time.
+pub(crate) async fn verify(settings: &Settings, url: &str) -> Result<Value, Value> {
+    let (began, limit, path) = (Instant::now(), settings.command_timeout, format!("{PAGE}?verify"));
+    let mut page = Value::Null;
+    while let Ok(Ok((_, body))) = timeout(limit, settings.page(url, "GET", &path)).await {
+        page = serde_json::from_str(&body).unwrap_or_default();
+        let ages_ms = ["log_verified_age_ms", "store_verified_age_ms"].map(|name| page[name].as_u64());
+        let is_fresh = |age_ms: &Option<u64>| age_ms.is_some_and(|ms| Duration::from_millis(ms) <= began.elapsed());
+        // Earlier releases, etcds and waiting members tell no age.
+        if ages_ms[0].is_none() || page["is_corrupt"] == true || ages_ms.iter().all(is_fresh) {
+            return Ok(page);
+        }
+        if began.elapsed() >= limit.saturating_mul(VERIFY_PATIENCE) {
+            break;
+        }
+        sleep(PAUSE).await;
+    }
+    Err(page)
+}
+
+/// Tells for each member whether its files are damaged. Reads from its cache do not show that.
+pub(crate) fn find_damage(settings: &Settings, urls: &[String]) -> Vec<bool> {
+    let verifying = join_all(urls.iter().map(|url| verify(settings, url)));
+    let pages = block_on(waiting("verifying the files of the members", verifying));
+    for (url, _) in urls.iter().zip(&pages).filter(|(_, page)| page.as_ref().is_err_and(Value::is_object)) {
+        say_error(&format!("Warning: {url} has not verified all its files; a longer --command-timeout waits for that"));
+    }
+    pages.into_iter().map(|page| page.is_ok_and(|page| page["is_corrupt"] == true)).collect()
+}
+
 /// Dials only once, so that the error is quick and names its cause.
 pub(crate) async fn status(settings: &Settings, url: &str) -> Result<StatusResponse, String> {
     let quiet = Settings { command_timeout: LIMIT, report: |_| {}, ..settings.clone() };
@@ -238,11 +272,6 @@ pub(crate) fn metrics(settings: &Settings, urls: &[String]) -> Vec<Option<String
     let pages = block_on(join_all(urls.iter().map(|url| request(settings, url, "GET", "/metrics"))));
     let is_of_member = |page: &String| page.contains("\nlockstep_") && page.contains("\netcd_server_id{");
     pages.into_iter().map(|answer| answer.ok().map(|(_, page)| page).filter(is_of_member)).collect()
-}
-
-/// Compares the ends of two logs of one history, each as term and index. A term of 0 is unknown.
-pub(super) fn is_newer(one: (u64, u64), other: (u64, u64)) -> bool {
-    if one.0 == 0 || other.0 == 0 { one.1 > other.1 } else { one > other }
 }
 
 pub(crate) fn hex(id: u64) -> String {

@@ -11,6 +11,7 @@ use super::cluster::{Cluster, shown};
 use super::{change, no_quorum};
 use crate::client::{Client, Settings};
 use crate::commands::confirm::{DRY_RUN, YES, confirm};
+use crate::commands::recover::probe::find_damage;
 use crate::commands::snapshot::failed;
 use crate::tree::Command;
 use crate::{Action, Context, Failure, code, emit, leaf, say_error};
@@ -50,9 +51,10 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     // A member finds damage only in what it reads, and a hash reads all rows. Its status then tells.
     let quiet =
         Client::open_with(&Settings { report: |_| {}, command_timeout: HASH_LIMIT, ..client.settings.clone() })?;
-    for (url, _) in voters.iter().filter_map(|voter| cluster.reach(voter).ok()) {
-        let _ = quiet.hash_kv(&url, Default::default());
-    }
+    let reached = Vec::from_iter(voters.iter().filter_map(|voter| Some(cluster.reach(voter).ok()?.0)));
+    reached.iter().for_each(|url| _ = quiet.hash_kv(url, Default::default()));
+    // The log and cached pages need a verification, whose result the check reads.
+    find_damage(&client.settings, &reached);
     let (_, status) = cluster.reach(cluster.precheck(&voters, None)?).map_err(failed)?;
     surplus.sort_by_cached_key(|member| (cluster.reach(member).is_ok(), member.id == status.leader));
     let names = Vec::from_iter(surplus.iter().map(|member| shown(member)));

@@ -37,6 +37,12 @@ fn a_member_with_damage_that_nobody_has_noticed_is_not_the_only_one_to_stay() {
     let retain = format!("member retain {}", cluster.members[2].peer_url());
     eventually("a refusal", || at(&cluster, 0).run(&format!("{retain} --dry-run")).stderr.contains("m2 is damaged"));
     at(&cluster, 0).fails(&format!("{retain} --yes"), "lockstepctl doctor");
+    await_stored(&cluster.members[1], &value);
+    // The checksum of a sector may interrupt the value.
+    let log = std::fs::read(segment(&cluster.members[1])).expect("the log");
+    let part = value.chunks(64).find(|part| !positions(&log, part).is_empty()).expect("the value");
+    flip(&segment(&cluster.members[1]), part);
+    at(&cluster, 0).fails(&format!("member retain --yes {}", cluster.members[1].peer_url()), "lockstepctl doctor");
     assert_eq!(members(&cluster).len(), 3);
 }
 
