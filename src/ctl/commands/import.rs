@@ -4,7 +4,7 @@
 
 use super::offline::compaction;
 use super::snapshot::{failed, path_of};
-use super::{import_check, import_prepare, in_place};
+use super::{doctor, import_check, import_prepare, in_place};
 use crate::flags::{Flag, Kind, flag};
 use crate::offline::import::{self, Converted, Event, Request};
 use crate::offline::swap::Program;
@@ -74,7 +74,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
             import::in_place(place, request.ignore_v2_keys, &mut say).and_then(Converted::commit)
         }
     };
-    let made = made.map_err(failed)?;
+    let made = made.map_err(|why| failed(doctor::aimed_at(&why.to_string(), &request.from, logs[0])))?;
     let text = format!(
         "Imported member {:x} of cluster {:x}\nrevision {}, {}, hash {}\nentry {} applied, {} more in the log\n",
         made.member_id,

@@ -1,5 +1,6 @@
 //! Tables of facts, each with the findings that it must lead to. Every printed command must parse.
 
+use lockstep_core::member::boot::Error::LogMissing;
 use serde_json::{Value, json};
 
 use super::data::Data;
@@ -89,6 +90,12 @@ const CLUSTERS: &[Case<Answers>] = &[
     (|c| c.pages[1]["members"][2]["relayed_by"] = json!("a"), "warning quorum b", "link to c is dead, and a relays"),
     (|c| c.pages[2] = json!({ "cluster_id": "2", "member_id": "x" }), "critical quorum, warning access c", "Correct the endpoints"),
     (|c| c.isolate(2, json!({ "history": "7-0-0", "history_began": "restored", "revision": 99 })), "critical history", "UNDOES THE RESTORE OF c"),
+    (|c| c.isolate(2, json!({ "history": "7-0-0", "history_began": "restored" })), "critical history", "finish the restore of c instead: Make a new cluster of c"),
+    (|c| c.set_all("strangers", json!([{ "member_id": "d" }])), "info history d", "calls this cluster"),
+    (|c| { c.set_all("files_lost", json!("x")); c.set_all("are_files_replaced", json!(true)) }, "critical damage a, critical damage b, critical damage c", "older copy: Make a new cluster"),
+    (|c| { c.kill(2); c.isolate(1, json!({ "waiting": { "kind": "log", "reason": LogMissing("w".into()).to_string() } })) }, "critical quorum, critical damage b, warning quorum c", "next step: Find its log"),
+    (|c| c.set_all("revision", json!(1)), "info backups", "began empty"),
+    (|c| c.kill(2), "warning quorum c", "add `--endpoints=http://a,http://b,http://c`"),
     (|c| c.isolate(2, json!({ "history": "1-3-0", "applied_index": 8 })), "critical history", "data of c was given up on purpose: Replace c"),
     (|c| { c.kill(2); c.set_all("strangers", json!([{ "member_id": "c" }])) }, "critical history c", "--endpoints has its client URL"),
     (|c| { c.kill(2); c.isolate(1, json!({ "waiting": { "kind": "log" }, "last_index": 10 })) }, "critical quorum, critical damage b, warning quorum c", "lost for good: Salvage a new cluster from b"),
@@ -143,6 +150,9 @@ const DIRECTORIES: &[Case<Directory>] = &[
     (|d| (d.faults, d.member_id) = (vec![Fault::Empty], None), "warning damage", "snapshot restore FILE"),
     (|d| d.faults = vec![Fault::Unfinished("x".into())], "critical damage a", "Repeat the command"),
     (|d| d.faults = vec![Fault::Etcd], "critical versions a", "import --from-etcd /d --data-dir /d.lockstep"),
+    (|d| d.faults = vec![Fault::DamagedEtcd("x".into())], "critical damage a", "next step: Examine its peers"),
+    (|d| d.faults = vec![Fault::OldCopy("x".into())], "critical damage a", "next step: Examine its peers"),
+    (|d| d.faults = vec![Fault::Store("x".into())], "critical damage a", "little is left: Restore a backup"),
     (|d| d.faults = vec![Fault::Format("x".into())], "critical versions a", "Install the release"),
     (|d| d.faults = vec![Fault::NoStore], "warning damage a", "rebuilds"),
     (|d| d.faults = vec![Fault::TornTail("x".into())], "info damage a", "cuts it off"),
@@ -190,6 +200,16 @@ fn the_copy_of_a_running_member_is_left_alone() {
     let (own, peers) = (directory::member(&facts, String::new(), Vec::new()), Answers::healthy().facts());
     let report = judge_directory(&facts, own, peers, Findings::default(), &Shell::default(), NOW_S);
     check(&report, "critical damage", "next step: Do not start this copy");
+}
+
+#[test]
+fn peers_that_refuse_the_client_are_not_given_up() {
+    let facts = Directory { data_dir: "/d".into(), faults: vec![Fault::Log("x".into())], ..Directory::default() };
+    let peers =
+        Cluster { silent: vec![("https://b".into(), "tls: certificate required".into())], ..Cluster::default() };
+    let own = directory::member(&facts, String::new(), Vec::new());
+    let report = judge_directory(&facts, own, peers, Findings::default(), &Shell::default(), NOW_S);
+    check(&report, "critical damage", "next step: Examine its peers");
 }
 
 fn check(report: &Report, expected: &str, part: &str) {

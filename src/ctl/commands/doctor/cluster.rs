@@ -300,6 +300,10 @@ impl Judge<'_> {
         if self.best.runs() && self.members.iter().all(|member| member.has_page() && lacks(&member.status)) {
             let finding = found.add(Info, "backups", "", "No member takes scheduled backups or keeps an archive.");
             finding.cure("Set --backup-dir or --archive-url, or save snapshots regularly", self.ctl(SAVE));
+        } else if self.view.kept.began() == "empty" && self.view.kept.revision() == 1 && !lacks(&self.best.status) {
+            found
+                .add(Info, "backups", "", "The cluster began empty, and no key has been written.")
+                .advise("If it has lost its data: stop all members, move their directories aside, and repeat this");
         }
     }
 

@@ -7,7 +7,7 @@ use lockstep_host::golang::human_bytes;
 
 use super::facts::{Listed, Member, Status, Waiting};
 use super::finding::Severity::{Critical, Info, Warning};
-use super::finding::{Findings, Kind, Next, RECENT_REPAIR_S, Shell, Step, When, quoted};
+use super::finding::{CREDENTIALS, Findings, Kind, Next, RECENT_REPAIR_S, Shell, Step, When, quoted};
 use super::inspect::{Directory, Fault};
 use super::steps::Dirs;
 use super::view::View;
@@ -37,6 +37,7 @@ pub(super) fn member(facts: &Directory, name: String, peer_urls: Vec<String>) ->
     }
     let kinds = facts.faults.iter().filter_map(|fault| match fault {
         Fault::Empty => Some((0, "empty")),
+        Fault::DamagedEtcd(_) => Some((0, "etcd")),
         Fault::Diverged(_) => Some((1, "diverged")),
         Fault::Removed => Some((1, "removed")),
         Fault::OldCopy(_) => Some((2, "old-copy")),
@@ -107,10 +108,21 @@ pub(super) fn judge(
         let step = Step::new(Kind::Manual, "Mount the --data-dir and the --wal-dir that belong together");
         return Some(Next::new("Find the log of this store".to_owned(), vec![step]));
     }
+    let ask_peers = |advice: &str| Next::new("Examine its peers".to_owned(), vec![Step::new(Kind::Manual, advice)]);
     let next = plan::next(view, shell, now_s)?;
+    if let Some((endpoint, why)) = view.cluster.refusal().filter(|_| !view.serves() && !own.is_intact()) {
+        return Some(ask_peers(&format!("{CREDENTIALS}. {endpoint} runs, and does not admit this client: {why}")));
+    }
+    // Only a peer can have shown that the files are an old copy. These list none, so they began a second cluster.
+    if own.waits_as("old-copy") && view.all().count() == 1 && view.listed().len() <= 1 {
+        return Some(ask_peers("Repeat this with the client URLs of the other members of its cluster as --endpoints"));
+    }
+    if own.is_empty() && view.cluster.members.len() == 1 && view.cluster.silent.is_empty() {
+        let ask = ask_peers("Repeat this with the client URLs of all members as --endpoints, and with its --name");
+        return Some(ask.or(When::Lasts, "If it has no peers", next));
+    }
     if !view.serves() && facts.faults.iter().any(|fault| matches!(fault, Fault::NoLog(_))) {
-        let step = Step::new(Kind::Manual, "Mount the disk of its log, or correct --wal-dir, and start the member");
-        return Some(Next::new("Find its log".to_owned(), vec![step]).or(When::Lasts, "If the log is lost", next));
+        return Some(plan::find_log("", next));
     }
     Some(next)
 }
@@ -125,6 +137,11 @@ pub(super) fn unmask_clone(own: &mut Member, peers: &[Member], found: &mut Findi
         let waiting = Some(Waiting { kind: "clone".to_owned(), reason: String::new() });
         own.status = Status { name, peer_urls, data_dir, wal_dir, disk_free_bytes, waiting, ..Status::default() };
     }
+}
+
+/// The command that examines these directories.
+pub(super) fn command(data_dir: &Path, wal_dir: Option<&Path>) -> String {
+    format!("lockstepctl doctor --data-dir {}{}", quoted(data_dir), wal_flag("wal-dir", wal_dir))
 }
 
 /// A defragmentation or a snapshot of the leader needs space for a second store.
@@ -170,7 +187,6 @@ fn surroundings(found: &mut Findings, member: &str, facts: &Directory) {
 
 fn judge_fault(found: &mut Findings, member: &str, fault: &Fault, facts: &Directory, own: &Dirs) {
     let dir = quoted(&facts.data_dir);
-    let dirs = format!("--data-dir {dir}{}", wal_flag("wal-dir", facts.wal_dir.as_deref()));
     match fault {
         Fault::Running => {
             found.skip(member, "the files of its store and its log", "a running server uses them");
@@ -195,9 +211,10 @@ fn judge_fault(found: &mut Findings, member: &str, fault: &Fault, facts: &Direct
                 .run("Import it", format!("lockstepctl import {from} --data-dir {to}"))
                 .advise("Start the member with the new directory as --data-dir, and without --wal-dir")
         }
-        Fault::Format(why) => found
-            .add(Critical, "versions", member, why)
-            .cure("Install the release that wrote the files, and check", format!("lockstepctl doctor {dirs}")),
+        Fault::Format(why) => found.add(Critical, "versions", member, why).cure(
+            "Install the release that wrote the files, and check",
+            command(&facts.data_dir, facts.wal_dir.as_deref()),
+        ),
         Fault::NoStore => {
             found.plan(Warning, "damage", member, "The store is missing, but a start rebuilds it from the log.")
         }
@@ -208,7 +225,7 @@ fn judge_fault(found: &mut Findings, member: &str, fault: &Fault, facts: &Direct
             let why = why.replace(" in ;", &format!(" in {};", facts.wal_dir.clone().unwrap_or_default().display()));
             found.plan(Critical, "damage", member, &format!("{why}. If the log is elsewhere, name it in --wal-dir."))
         }
-        Fault::Store(why) | Fault::Log(why) => found.plan(Critical, "damage", member, why),
+        Fault::Store(why) | Fault::Log(why) | Fault::DamagedEtcd(why) => found.plan(Critical, "damage", member, why),
         Fault::OldCopy(why) => {
             found.plan(Critical, "damage", member, &format!("The files are an old copy, which must not vote: {why}"))
         }

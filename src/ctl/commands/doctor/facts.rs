@@ -1,6 +1,6 @@
 //! What is known about the members of a cluster, whether they run, wait for a repair, or are stopped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use lockstep_core::member::membership::history::History;
@@ -10,7 +10,7 @@ use lockstep_host::text::time;
 use serde::Deserialize;
 
 use super::data::Data;
-use crate::commands::top::ask::without_scheme;
+use crate::commands::top::ask::{NEEDS_ROOT, without_scheme};
 
 pub(super) const ARCHIVE_URL: &str = "ETCD_ARCHIVE_URL";
 
@@ -35,11 +35,11 @@ pub(super) struct Member {
     pub refuses_calls: bool,
     /// The facts are those of its directory. Only such a member has the fields below.
     pub is_stopped: bool,
-    /// Nothing needs to be moved aside.
+    /// Its data directory has nothing to move aside.
     pub has_no_files: bool,
     /// The subdirectory to which its only data has been moved.
     pub aside: Option<PathBuf>,
-    /// Its newest scheduled backup, and the revision of that.
+    /// Its newest scheduled backup or its etcd's database, and the revision of that.
     pub backup: Option<(PathBuf, i64)>,
 }
 
@@ -113,7 +113,7 @@ pub(super) struct Stranger {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Waiting {
-    /// `store`, `log`, `old-copy` or `empty`; for a stopped member also `removed`, `diverged` or `clone`.
+    /// `store`, `log`, `old-copy` or `empty`; for a stopped member also `removed`, `diverged`, `clone` or `etcd`.
     pub kind: String,
     pub reason: String,
 }
@@ -149,6 +149,13 @@ pub(super) struct Alarm {
 #[derive(Deserialize)]
 pub(super) struct Latency {
     pub fsync_p99_ms: Option<f64>,
+}
+
+impl Cluster {
+    /// An endpoint at which a server runs that does not admit this client, and its error.
+    pub(super) fn refusal(&self) -> Option<&(String, String)> {
+        self.silent.iter().find(|(_, why)| why.contains(NEEDS_ROOT) || why.contains("tls: "))
+    }
 }
 
 impl Member {
@@ -227,8 +234,9 @@ impl Member {
             && !self.is_damaged()
     }
 
+    /// `salvage` cannot read the damaged files of an etcd, so they count as none.
     pub(super) fn is_empty(&self) -> bool {
-        self.aside.is_none() && self.waits_as("empty")
+        self.aside.is_none() && self.waits_as("empty") || self.waits_as("etcd")
     }
 
     pub(super) fn waits_as(&self, kind: &str) -> bool {
@@ -353,6 +361,11 @@ impl Listed {
 
 pub(super) fn host(url: &str) -> &str {
     without_scheme(url).trim_end_matches('/')
+}
+
+pub(super) fn distinct<'a>(urls: impl Iterator<Item = &'a String>) -> Vec<String> {
+    let mut seen = BTreeSet::from([""]);
+    urls.filter(|url| seen.insert(host(url))).cloned().collect()
 }
 
 pub(super) fn utc(unix_s: u64) -> String {

@@ -13,6 +13,7 @@ use crate::flags::Flags;
 
 /// A repair within this time suggests that the disk is failing.
 pub(super) const RECENT_REPAIR_S: u64 = 86_400;
+pub(super) const CREDENTIALS: &str = "Repeat this with the --cacert, --cert, --key or --user of root";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -256,6 +257,18 @@ impl Shell {
             flags: global_flags(flags, &["endpoints", "discovery-srv", "discovery-srv-name"]),
             has_variable: std::env::var_os("ETCDCTL_ENDPOINTS").is_some(),
         }
+    }
+
+    /// A member knows its paths, but not how this client reaches the cluster.
+    pub(super) fn if_it_exits(&self, endpoints: &[String]) -> String {
+        let mut flags = self.flags.clone();
+        if !self.has_variable && !endpoints.is_empty() {
+            flags += &format!(" --endpoints={}", quoted(endpoints.join(",")));
+        }
+        let mut text = "If a member exits, run the doctor command that ends its error".to_owned();
+        text.extend(self.has_variable.then_some(", with the ETCDCTL_ variables of this shell"));
+        text.extend((!flags.is_empty()).then(|| format!(", and add `{}`", flags.trim_start())));
+        text + ". For an etcd, give doctor its --data-dir and --name"
     }
 
     /// A command for the member at `endpoint`.

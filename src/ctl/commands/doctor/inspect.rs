@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use lockstep_core::member::membership::Membership;
 use lockstep_core::member::membership::history::{History, origin_of};
 use lockstep_core::member::remains::Remains;
-use lockstep_core::member::repair::Part;
 use lockstep_core::member::repair::files::{Damage, Files, Peers};
+use lockstep_core::member::repair::{DOCTOR, Part};
 use lockstep_core::member::{boot, snapshot};
 use lockstep_core::mvcc::{Bucket, OpenError, Store};
 use lockstep_core::wal;
@@ -19,8 +19,10 @@ use prost::Message;
 
 use super::steps::ASIDE;
 use crate::offline::directory::MEMBER;
-use crate::offline::file::reason;
-use crate::offline::inspect::{Error, Stopped, is_in_use, member_of};
+use crate::offline::etcd_dir::{self, EtcdDir};
+use crate::offline::file::{self, reason};
+use crate::offline::inspect::{Error, Stopped, is_in_use, is_store, member_of};
+use crate::offline::maintain::status_of_file;
 use crate::offline::salvage::ASIDE_DIR;
 
 const PEERS_PATH: &str = "member/peers.json";
@@ -39,6 +41,8 @@ pub(super) struct Directory {
     pub has_member_dir: bool,
     /// If the directory is empty: the subdirectory with the store that was last put aside.
     pub aside: Option<PathBuf>,
+    /// The intact database of an etcd, and its revision.
+    pub etcd_database: Option<(PathBuf, i64)>,
     pub alarms: Vec<&'static str>,
     pub store_bytes: u64,
     /// The free bytes of the data directory, and of a separate log's.
@@ -59,6 +63,7 @@ pub(super) enum Fault {
     /// A restore or an import has not ended.
     Unfinished(String),
     Etcd,
+    DamagedEtcd(String),
     Format(String),
     /// The store is missing, and the log is complete.
     NoStore,
@@ -89,6 +94,7 @@ pub(super) fn take(data_dir: PathBuf, wal_dir: Option<PathBuf>) -> Result<Direct
     facts.aside_age_s = age_s(&data_dir.join(ASIDE_DIR));
     facts.read_permissions();
     match Stopped::open(&data_dir, wal_dir.as_deref()) {
+        Ok(_) if facts.has_etcd_log() => facts.read_etcd(),
         Ok(stopped) => {
             facts.read(&stopped)?;
             facts.read_notes(&files(&stopped));
@@ -150,6 +156,29 @@ impl Directory {
             None => self.faults.push(Fault::Store(format!("the store {} is missing", boot::STORE_PATH))),
         }
         Ok(())
+    }
+
+    fn has_etcd_log(&self) -> bool {
+        let mut files = fs::read_dir(self.log_dir()).into_iter().flatten().flatten();
+        files.any(|file| file.path().extension().is_some_and(|it| it == "wal"))
+            && !is_store(&self.data_dir.join(boot::STORE_PATH))
+    }
+
+    /// Damage is what makes an import name `doctor`. The import explains its other errors itself.
+    fn read_etcd(&mut self) {
+        let path = self.data_dir.join(boot::STORE_PATH);
+        let of_log = match EtcdDir::open(&self.data_dir, self.wal_dir.as_deref(), true, &mut |_| {}) {
+            Err(etcd_dir::Error::File(file::Error::InUse { .. })) => return self.faults.push(Fault::Running),
+            opened => opened.err().map(|why| why.to_string()),
+        };
+        let status = status_of_file(&path).map_err(|why| why.to_string());
+        self.etcd_database = status.as_ref().ok().map(|status| (path, status.revision));
+        let damage = of_log.into_iter().chain(status.err()).find(|why| why.ends_with(DOCTOR));
+        self.faults.push(damage.map_or(Fault::Etcd, Fault::DamagedEtcd));
+    }
+
+    fn log_dir(&self) -> PathBuf {
+        self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join(boot::WAL_DIR))
     }
 
     fn read_store(&mut self, store: &Store) -> Result<(), Error> {
@@ -239,9 +268,8 @@ impl Directory {
         // A server that runs as root can write everything.
         let owner_of = |dir: &Path| fs::metadata(dir).ok().map(|found| found.uid()).filter(|uid| *uid != 0);
         let Some(owner) = owner_of(&self.data_dir).or_else(|| owner_of(&member)) else { return };
-        let log = self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join(boot::WAL_DIR));
         let mut paths = Vec::new();
-        for dir in [member, self.data_dir.join(boot::SNAP_DIR), log] {
+        for dir in [member, self.data_dir.join(boot::SNAP_DIR), self.log_dir()] {
             paths.push(dir.clone());
             let entries = fs::read_dir(dir).into_iter().flatten().flatten();
             paths.extend(entries.filter(|entry| entry.file_name() != "lost+found").map(|entry| entry.path()));

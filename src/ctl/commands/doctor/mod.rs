@@ -32,19 +32,17 @@ mod steps;
 mod survey;
 mod view;
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use lockstep_host::text::time::unix_ms;
 use serde_json::json;
 
-use self::facts::{ARCHIVE_URL, Cluster, Member, host};
-use self::finding::{Finding, Findings, Severity, Shell};
+use self::facts::{ARCHIVE_URL, Cluster, Member, distinct};
+use self::finding::{CREDENTIALS, Finding, Findings, Severity, Shell};
 use self::inspect::{Directory, Fault};
 use self::report::Report;
 use self::view::View;
 use super::snapshot::{failed, path_of};
-use super::top::ask::NEEDS_ROOT;
 use super::top::plain;
 use crate::client::{Settings, block_on};
 use crate::flags::{Flags, Kind, flag};
@@ -75,6 +73,15 @@ Take the step that it prints, and run it again, until it reports no problems.
 const WARNING: u8 = 10;
 const CRITICAL: u8 = 11;
 
+const NO_ANSWER: &str = "check --endpoints, and start the members that have their data. Without any data, they would \
+    begin an empty cluster: to restore a backup instead, repeat this with the --data-dir, --name, \
+    --initial-advertise-peer-urls, and --backup-dir or --archive-url of one member";
+
+/// Adds the directories of a member to the command at the end of an error.
+pub(super) fn aimed_at(error: &str, data_dir: &Path, wal_dir: Option<&Path>) -> String {
+    error.replace("`lockstepctl doctor`", &format!("`{}`", directory::command(data_dir, wal_dir)))
+}
+
 fn run(context: &mut Context) -> Result<(), Failure> {
     if !context.flags.args.is_empty() {
         return Err(Failure::new(code::BAD_ARGS, "doctor accepts no arguments; a directory is named with --data-dir"));
@@ -103,12 +110,13 @@ fn run(context: &mut Context) -> Result<(), Failure> {
 
 fn of_cluster(context: &mut Context, shell: &Shell) -> Result<Report, Failure> {
     let mut settings = Settings { report: |_| {}, ..Settings::read(context)? };
-    let mut facts = block_on(survey::take(&mut settings, &context.flags));
+    let mut facts = block_on(waiting("examining the members", survey::take(&mut settings, &context.flags)));
     let Some(view) = View::of(&facts) else {
         let errors = Vec::from_iter(facts.silent.iter().map(|(endpoint, why)| format!("{endpoint}: {why}"))).join("; ");
-        let advice =
-            "check --endpoints, and start the members. If one exits, run the doctor command that ends its error";
-        let advice = if errors.contains(NEEDS_ROOT) { "members run, but do not admit this client" } else { advice };
+        let advice = match facts.refusal() {
+            Some(_) => format!("members run, but do not admit this client. {CREDENTIALS}"),
+            None => format!("{NO_ANSWER}. {}", shell.if_it_exits(&facts.given)),
+        };
         return Err(failed(plain(&format!("no member answers ({errors}); {advice}"))));
     };
     missing::disable();
@@ -127,22 +135,36 @@ fn of_directory(context: &mut Context, shell: &Shell, data_dir: PathBuf) -> Resu
     context.printer.choose(&context.flags.text("write-out"), false)?;
     missing::disable();
     let flags = &context.flags;
-    let files = inspect::take(data_dir, dir(flags, "wal-dir")?).map_err(|why| failed(plain(&why)))?;
+    let wal_dir = dir(flags, "wal-dir")?;
+    // A missing directory is taken for a typing error, unless the flags describe its member.
+    let files = match flags.changed("name") && matches!(data_dir.try_exists(), Ok(false)) {
+        true => Directory { data_dir, wal_dir, faults: vec![Fault::Empty], ..Directory::default() },
+        false => inspect::take(data_dir, wal_dir).map_err(|why| failed(plain(&why)))?,
+    };
     let mut own = directory::member(&files, flags.text("name"), flags.list("initial-advertise-peer-urls"));
     let archive = Some(flags.text("archive-url")).filter(|url| !url.is_empty());
     own.status.archive_settings = archive.map(|url| [(ARCHIVE_URL.to_owned(), url)].into());
-    own.backup = dir(flags, "backup-dir")?.and_then(|folder| {
-        let mut all = backups::of(&folder).ok()?.into_iter().map(|(backup, _)| backup);
-        let newest = all.rfind(|backup| [0, backup.cluster_id].contains(&files.remains.cluster_id))?;
-        Some((folder.join(newest.to_string()), newest.revision))
-    });
     let mut found = Findings::default();
+    let folder = dir(flags, "backup-dir")?.filter(|_| !own.is_intact());
+    let backup = folder.and_then(|folder| newest_backup(&folder, files.remains.cluster_id, &mut found));
+    own.backup = backup.into_iter().chain(files.etcd_database.clone()).max_by_key(|(_, revision)| *revision);
     // Wrong settings for the network must not keep the files from being examined.
     let peers = ask_peers(context, &files, &own).unwrap_or_else(|failure| {
         found.skip("", "its peers", &failure.message.unwrap_or_default());
         Cluster::default()
     });
     Ok(judge_directory(&files, own, peers, found, shell, unix_ms() / 1_000))
+}
+
+/// The newest intact backup of a cluster, and its revision.
+fn newest_backup(folder: &Path, cluster_id: u64, found: &mut Findings) -> Option<(PathBuf, i64)> {
+    let mut skip = |why: backups::Error| found.skip("", "a backup", &why.to_string());
+    let all = backups::of(folder).map_err(&mut skip).ok()?.into_iter().map(|(backup, _)| backup);
+    // A cluster that began empty after the loss may have added backups without a write.
+    let ours = all.filter(|backup| [0, backup.cluster_id].contains(&cluster_id));
+    let (empty, written): (Vec<_>, Vec<_>) = ours.partition(|backup| backup.revision <= 1);
+    let mut files = empty.iter().chain(&written).map(|backup| (folder.join(backup.to_string()), backup.revision));
+    files.rfind(|(file, _)| backups::verify(file).map_err(&mut skip).is_ok())
 }
 
 /// The default endpoint is not asked: it may be that of another cluster.
@@ -191,18 +213,10 @@ fn judge_directory(
 
 /// A step may stop the given endpoints, or take members off the list, so the next examination names all of them.
 fn conclude(mut report: Report, view: &View, shell: &Shell) -> Report {
-    let answered = view.all().map(|member| &member.endpoint);
-    let unasked = view.listed().iter().filter(|listed| view.member(&listed.id).is_none());
-    let urls =
-        distinct(view.cluster.given.iter().chain(answered).chain(unasked.filter_map(|it| it.client_urls.first())));
+    let urls = view.endpoints();
     report.again = (report.next.is_some() && !urls.is_empty()).then(|| shell.at(&urls.join(","), "doctor"));
     report.hash_revision = view.cluster.data.compared_at;
     report
-}
-
-fn distinct<'a>(urls: impl Iterator<Item = &'a String>) -> Vec<String> {
-    let mut seen = BTreeSet::from([""]);
-    urls.filter(|url| seen.insert(host(url))).cloned().collect()
 }
 
 /// The directory in a flag, as an absolute path without a final slash, so that the cures work in any folder.

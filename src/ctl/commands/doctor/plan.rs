@@ -12,7 +12,8 @@ use super::finding::{Kind, Loss, Next, Shell, Step, When};
 use super::steps::Steps;
 use super::view::View;
 
-const IF_IT_EXITS: &str = "If it exits, run the doctor command that ends its error";
+/// A part of the text of `boot::Error::LogMissing`.
+const NO_LOG: &str = "there is no write-ahead log in";
 const WAIT: &str = "Wait, and do not restart it. Its log shows the progress";
 const COMPACTED: &str = "Earlier revisions of the keys, so watchers must read again.";
 /// The free space with which a member replaces a damaged segment.
@@ -21,11 +22,24 @@ const LOG_REPAIR_BYTES: u64 = 256 << 20;
 struct Planner<'a> {
     view: &'a View<'a>,
     steps: Steps<'a>,
+    if_it_exits: String,
 }
 
 /// `None` if no member needs to be started, replaced or added. A stopped member comes first: it was asked about.
 pub(super) fn next(view: &View, shell: &Shell, now_s: u64) -> Option<Next> {
-    let planner = Planner { view, steps: Steps { view, shell, now_s } };
+    let serving = view.of_serving_rival();
+    let serving = serving.map(|other| (format!("If the data of {} was given up on purpose", view.kept.names()), other));
+    let restored = view.of_unfinished_restore();
+    let restored = restored.map(|other| (format!("To finish the restore of {} instead", other.kept.names()), other));
+    let instead =
+        serving.or(restored).and_then(|(condition, other)| Some((condition, keeping(&other, shell, now_s, None)?)));
+    keeping(view, shell, now_s, instead)
+}
+
+/// The step that keeps the history of `view`. `instead` is a condition, and the step that keeps another history.
+fn keeping(view: &View, shell: &Shell, now_s: u64, instead: Option<(String, Next)>) -> Option<Next> {
+    let planner =
+        Planner { view, steps: Steps { view, shell, now_s }, if_it_exits: shell.if_it_exits(&view.endpoints()) };
     if let Some(restart) = planner.restart_on_other_files() {
         return Some(restart);
     }
@@ -38,16 +52,23 @@ pub(super) fn next(view: &View, shell: &Shell, now_s: u64) -> Option<Next> {
         return Some(Next::new(summary, vec![Step::start(stopped.name(), Vec::new())]));
     }
     let next = if view.serves() { planner.with_quorum(patient)? } else { planner.without_quorum() };
-    if next.otherwise.is_none()
-        && let Some(other) = view.of_serving_rival().and_then(|other| self::next(&other, shell, now_s))
-    {
-        let condition = format!("If the data of {} was given up on purpose", view.kept.names());
+    let misses_log = |it: &&Member| it.status.waiting.as_ref().is_some_and(|waiting| waiting.reason.contains(NO_LOG));
+    if let Some(member) = view.all().find(misses_log).filter(|_| !view.serves()) {
+        return Some(find_log(member.name(), next));
+    }
+    if let Some((condition, other)) = instead.filter(|_| next.otherwise.is_none()) {
         return Some(next.or(When::Unwanted, &condition, other));
     }
     Some(match patient.and_then(|patient| planner.self_repair(patient)) {
         Some(repair) => repair.or(When::Lasts, "If that does not help", next),
         None => next,
     })
+}
+
+/// A missing log may only be on a disk that is not mounted.
+pub(super) fn find_log(member: &str, otherwise: Next) -> Next {
+    let step = Step::new(Kind::Manual, "Mount the disk of its log, or correct --wal-dir, and start the member again");
+    Next::new("Find its log".to_owned(), vec![step.on(member)]).or(When::Lasts, "If the log is lost", otherwise)
 }
 
 impl Planner<'_> {
@@ -64,9 +85,17 @@ impl Planner<'_> {
             let summary = format!("Restart {names} on the files that are now in place");
             Next::new(summary, self.steps.restart(&members, saved)).losing(loss)
         };
+        let mut loss = Loss::default();
+        loss.add(&format!("Whatever only those files have; they are kept. {COMPACTED}"));
+        let rescue =
+            Next::new(format!("Make a new cluster of the running {}", newest.name()), self.steps.rescue(newest));
+        let unsaved = match self.view.sound_voters().next() {
+            Some(_) => restart(None),
+            None => restart(None).or(When::Unwanted, "Instead, if those files are an older copy", rescue.losing(loss)),
+        };
         Some(match newest.refuses_calls {
-            true => restart(None),
-            false => restart(Some(newest)).or(When::Lasts, "If no snapshot can be saved", restart(None)),
+            true => unsaved,
+            false => restart(Some(newest)).or(When::Lasts, "If no snapshot can be saved", unsaved),
         })
     }
 
@@ -144,7 +173,9 @@ impl Planner<'_> {
         }
         let summary = match view.entry_of(patient) {
             None => format!("Add {name} to the cluster again, unless it was removed on purpose"),
-            Some(_) if patient.is_empty() => format!("Replace {name}, unless its disk is only not mounted"),
+            Some(_) if patient.is_empty() && !patient.waits_as("etcd") => {
+                format!("Replace {name}, unless its disk is only not mounted")
+            }
             Some(_) => format!("Replace {name} with a member that gets its data from the others"),
         };
         let mut loss = self.loss_of_rivals(|member| std::ptr::eq(member, patient));
@@ -178,7 +209,7 @@ impl Planner<'_> {
         // Only one is started, because several former members could form a quorum of their own.
         let name = first.name();
         let start = Step::start(name, Vec::new());
-        let start = start.noting(IF_IT_EXITS).noting("If it runs, make sure that --endpoints has its client URL");
+        let start = start.noting(&self.if_it_exits).noting("If it runs, make sure that --endpoints has its client URL");
         let add = Next::new(format!("Add {name} on a new machine"), self.steps.replace(&Member::lost(first)));
         let summary = format!("Examine the former member {name}, in order to add it again");
         Some(Next::new(summary, vec![start]).or(When::Lost, &if_lost(&[first]), add))
@@ -207,7 +238,7 @@ impl Planner<'_> {
         // A waiting member tells its position, so the copies can be compared if the others cannot start either. An
         // empty member must not be started alone: it might bootstrap a cluster.
         let can_wait = |member: &&Member| member.is_stopped && (!member.is_empty() || view.running().next().is_some());
-        let exits = |member: &Member| ["removed", "diverged", "clone"].iter().any(|kind| member.waits_as(kind));
+        let exits = |member: &Member| ["removed", "diverged", "clone", "etcd"].iter().any(|kind| member.waits_as(kind));
         if let Some(stopped) = view.all().filter(|member| !exits(member)).find(can_wait) {
             let start = Step::start(stopped.name(), vec!["--auto-rejoin=true".to_owned()]);
             next.steps.insert(0, start.noting("It waits for a quorum, and tells how far its files go"));
@@ -280,7 +311,8 @@ impl Planner<'_> {
         }
         loss.add(COMPACTED);
         let how = if damaged.is_some() { "Salvage a new cluster from" } else { "Make a new cluster of" };
-        let summary = format!("{how} {name}, which has the newest data ({})", source.position());
+        let among = if view.rivals.is_empty() { "" } else { " of its history" };
+        let summary = format!("{how} {name}, which has the newest data{among} ({})", source.position());
         let steps =
             if damaged.is_some() { self.steps.salvage(source, sound, false) } else { self.steps.recover(source) };
         let next = Next::new(summary, steps).losing(loss.clone());
@@ -289,7 +321,12 @@ impl Planner<'_> {
         }
         loss.add("AUTHENTICATION, if it was on: start the member with --root-password-file to turn it on again.");
         let open = Next::new("Salvage without authentication".to_owned(), self.steps.salvage(source, None, true));
-        next.or(When::Lasts, "If salvage asks for --allow-auth-off", open.losing(loss))
+        let mut open = open.losing(loss);
+        if source.revision() == 0 {
+            open =
+                open.or(When::Lasts, "If salvage asks for --bump-revision, little is left", self.steps.restore(source));
+        }
+        next.or(When::Lasts, "If salvage asks for --allow-auth-off", open)
     }
 
     /// What is lost with the histories of those members that are given up.
@@ -325,8 +362,10 @@ impl Planner<'_> {
                 None => Step::start(listed.name(), Vec::new()),
             };
             match listed.client_urls.is_empty() || self.view.is_refused(listed) {
-                true => step.noting(IF_IT_EXITS).noting("If it runs, make sure that --endpoints has its client URL"),
-                false => step.noting(IF_IT_EXITS).noting("If it hangs, kill it first"),
+                true => {
+                    step.noting(&self.if_it_exits).noting("If it runs, make sure that --endpoints has its client URL")
+                }
+                false => step.noting(&self.if_it_exits).noting("If it hangs, kill it first"),
             }
         };
         Next::new(format!("Start {}", names(silent)), silent.iter().map(start).collect())

@@ -16,6 +16,7 @@ pub(super) fn judge(view: &View, shell: &Shell, found: &mut Findings) {
     quorum(view, shell, found);
     view.all().for_each(|member| damage(view, member, found));
     absent(view, shell, found);
+    unlisted_strangers(view, found);
     voters(view, found);
     for member in view.running().filter(|member| member.status.force_new_cluster && view.listed().len() > 1) {
         let (name, flags) = (member.name(), ["--force-new-cluster=false", "--force-new-cluster-bump-amount=0"]);
@@ -133,6 +134,16 @@ fn absent(view: &View, shell: &Shell, found: &mut Findings) {
             finding.advise("Start it").cure("If it is lost for good", replace);
         }
     }
+}
+
+/// Such a caller may have the data that these members lost before they began empty.
+fn unlisted_strangers(view: &View, found: &mut Findings) {
+    let known = Vec::from_iter(view.all().map(|it| &it.status.member_id).chain(view.listed().iter().map(|it| &it.id)));
+    let mut ids = view.running().flat_map(|member| &member.status.strangers).map(|stranger| &stranger.member_id);
+    let Some(id) = ids.find(|id| !known.contains(id)) else { return };
+    let severity = if view.kept.began() == "empty" && view.listed().len() < 3 { Warning } else { Info };
+    let finding = found.add(severity, "history", id, "It is no member, has another history, and calls this cluster.");
+    finding.advise("Repeat this with its client URL in --endpoints, too: it may have data that the cluster lacks");
 }
 
 fn voters(view: &View, found: &mut Findings) {

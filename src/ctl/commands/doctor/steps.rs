@@ -6,12 +6,12 @@
 use std::path::{Path, PathBuf};
 
 use lockstep_core::member::archive::catalog::unseen_revision;
-use lockstep_core::member::boot::WAL_DIR;
+use lockstep_core::member::boot::{SNAP_DIR, STORE_PATH, WAL_DIR};
 use lockstep_host::golang::human_bytes;
 
 use super::directory::wanted_bytes;
 use super::facts::{Listed, Member, utc};
-use super::finding::{Kind, Loss, Next, Shell, Step, quoted};
+use super::finding::{Kind, Loss, Next, Shell, Step, When, quoted};
 use super::view::View;
 use crate::offline::directory::MEMBER;
 
@@ -20,6 +20,7 @@ pub(super) const ASIDE: &str = "aside";
 const HEALTHY_AFTER_MS: u64 = 5_000;
 /// Stands for the data directory of a member that does not tell it.
 const UNKNOWN_DIR: &str = "DIR";
+const SALVAGE: &str = "Salvage them. If the exit code is 10, read what is lost, and go on";
 
 pub(super) struct Steps<'a> {
     pub view: &'a View<'a>,
@@ -127,7 +128,7 @@ impl Steps<'_> {
         let command = format!("{recover} --archive-url={} {}", quoted(url), dirs.restore_flags());
         steps.push(dirs.step("Recover, with the archive's credentials, and --identity if it is encrypted", command));
         steps.extend(stop(source));
-        let swap = format!("{} && {}", dirs.aside_command(), dirs.install_command());
+        let swap = dirs.swap_command();
         let command = format!("if [ -d {} ]; then {swap}; fi", quoted(dirs.new_data()));
         steps.extend([dirs.step("If the archive was newer, use its data", command), Step::start(name, Vec::new())]);
         steps
@@ -160,7 +161,7 @@ impl Steps<'_> {
         let archive = [source].into_iter().chain(sound).find_map(Member::archive_url);
         command.extend(archive.map(|url| format!(" --archive-url={}", quoted(url))));
         command.extend(allows_auth_off.then_some(" --allow-auth-off"));
-        steps.push(dirs.step("Salvage them. If the exit code is 10, read what is lost, and go on", command));
+        steps.push(dirs.step(SALVAGE, command));
         let unlink = format!("unlink {} && rmdir {}", quoted(link.join(MEMBER)), quoted(&link));
         steps.extend(source.aside.is_none().then(|| dirs.step("Remove the link", unlink)));
         steps.extend(dirs.install());
@@ -182,38 +183,41 @@ impl Steps<'_> {
     /// For a member whose open files are the last copy.
     pub(super) fn rescue(&self, source: &Member) -> Vec<Step> {
         let dirs = Dirs::of(source, self.now_s);
-        let restore = format!("lockstepctl {} {}", restore_of(&quoted(dirs.snapshot())), dirs.restore_flags());
-        let mut steps = vec![self.save(source, &dirs), dirs.step("Restore it. Go on only if that succeeds", restore)];
+        // A snapshot needs a login, and a login with a password needs a quorum whose members have their files.
+        let is_locked_out = source.status.archive_settings.is_none() || source.refuses_calls;
+        let mut steps =
+            Vec::from(match source.status.pid.filter(|_| is_locked_out && source.status.files_lost.is_some()) {
+                Some(pid) => dirs.salvage_open_files(pid),
+                None => [self.save(source, &dirs), dirs.restore(&restore_of(&dirs.snapshot()))],
+            });
         steps.extend(self.view.all().filter_map(stop).chain(dirs.install()));
         steps
     }
 
     /// For a cluster of which no member has data.
     pub(super) fn restore(&self, first: &Member) -> Next {
-        let (dirs, mut loss) = (Dirs::of(first, self.now_s), Loss::default());
-        let (command, is_known) = match (first.archive_url(), &first.backup) {
-            (Some(url), _) => {
-                loss.add("Writes after the archive's last upload.");
-                (format!("archive restore {}", argument(url)), true)
+        let dirs = Dirs::of(first, self.now_s);
+        let next = |restore: Step, lost: &str, after_revision| {
+            let stops = self.stop_others(first).into_iter().chain(stop(first));
+            let summary = "Restore a backup, unless a disk is only not mounted, or a member with data was not asked";
+            let loss = Loss { text: format!("Writes after {lost}."), after_revision, ..Loss::default() };
+            Next::new(summary.to_owned(), stops.chain([restore]).chain(dirs.install()).collect()).losing(loss)
+        };
+        let of_file = match &first.backup {
+            Some((file, revision)) => {
+                let lost = format!("revision {revision}, which the newest intact copy has");
+                next(dirs.restore(&restore_of(file)), &lost, Some(*revision))
             }
-            (None, Some((file, revision))) => {
-                loss.add(&format!("Writes after revision {revision}, which the newest backup has."));
-                loss.after_revision = Some(*revision);
-                (restore_of(&quoted(file)), true)
-            }
-            (None, None) => {
-                loss.add("Writes after your newest snapshot, which is FILE.");
-                (restore_of("FILE"), false)
+            None => {
+                let restore = Step { kind: Kind::Manual, ..dirs.restore(&restore_of(Path::new("FILE"))) };
+                let advice = "With its --data-dir, --name, and --backup-dir or --archive-url, doctor finds a source";
+                next(restore.noting(advice), "your newest snapshot, which is FILE", None)
             }
         };
-        let mut restore = dirs.step("Restore", format!("lockstepctl {command} {}", dirs.restore_flags()));
-        if !is_known {
-            restore.kind = Kind::Manual;
-        }
-        let stops = self.stop_others(first).into_iter().chain(stop(first));
-        let steps = stops.chain([restore]).chain(dirs.install());
-        let summary = "Restore a backup, unless a disk is only not mounted, or a member with data was not asked";
-        Next::new(summary.to_owned(), steps.collect()).losing(loss)
+        let Some(url) = first.archive_url() else { return of_file };
+        let restore = dirs.restore(&format!("archive restore {}", argument(url)));
+        let restore = restore.noting("If an object is damaged, add the --to-revision that the error names");
+        next(restore, "the archive's last intact upload", None).or(When::Lasts, "If the archive is unusable", of_file)
     }
 
     fn save(&self, member: &Member, to: &Dirs) -> Step {
@@ -265,22 +269,47 @@ impl<'a> Dirs<'a> {
         }
     }
 
+    fn restore(&self, command: &str) -> Step {
+        self.step("Restore. Go on only if that succeeds", format!("lockstepctl {command} {}", self.restore_flags()))
+    }
+
+    /// Deleted files can be read through the process that has them open.
+    fn salvage_open_files(&self, pid: u64) -> [Step; 2] {
+        let (copy, new) = (quoted(self.stamped(self.data, "copy")), quoted(self.new_data()));
+        let command = format!(
+            "(umask 077 && mkdir -p {copy} && cd {copy} && mkdir -p {SNAP_DIR} {WAL_DIR} && \
+             for fd in /proc/{pid}/fd/*; do name=$(readlink $fd); name=${{name%' (deleted)'}}; \
+             case $name in */snap/db) cp $fd {STORE_PATH};; *.seg) cp $fd {WAL_DIR}/${{name##*/}};; esac || exit; \
+             done && test -s {STORE_PATH})"
+        );
+        let salvage = format!("lockstepctl salvage --data-dir {copy} --output {new}{}", self.identity_flags());
+        [self.step("Copy its open files, as its user and in its PID namespace", command), self.step(SALVAGE, salvage)]
+    }
+
     fn put_aside(&self) -> Option<Step> {
-        (!self.member.has_no_files).then(|| self.step("Move its files aside", self.aside_command()))
+        self.aside_command().map(|command| self.step("Move its files aside", command))
     }
 
     fn install(&self) -> [Step; 2] {
-        let aside = (!self.member.has_no_files).then(|| self.aside_command());
-        let swap = Vec::from_iter(aside.into_iter().chain([self.install_command()])).join(" && ");
-        [self.step("Move the old files aside, and the new ones in", swap), Step::start(self.member.name(), Vec::new())]
+        let start = Step::start(self.member.name(), Vec::new());
+        let start = if self.member.waits_as("etcd") { start.noting("The new files need lockstepd") } else { start };
+        [self.step("Move the old files aside, and the new ones in", self.swap_command()), start]
     }
 
-    fn aside_command(&self) -> String {
+    fn swap_command(&self) -> String {
+        Vec::from_iter(self.aside_command().into_iter().chain([self.install_command()])).join(" && ")
+    }
+
+    /// A separate log may have outlived the data directory.
+    fn aside_command(&self) -> Option<String> {
+        if self.member.has_no_files {
+            return self.log_aside_command();
+        }
         let (aside, member) = (quoted(self.stamped(self.data, ASIDE)), quoted(self.data.join(MEMBER)));
         let command = format!("mkdir -m 700 {aside} && mv {member} {aside}");
         let is_there = self.member.status.files_lost.is_none();
         let command = if is_there { command } else { format!("if [ -e {member} ]; then {command}; fi") };
-        Vec::from_iter([command].into_iter().chain(self.log_aside_command())).join(" && ")
+        Some(Vec::from_iter([command].into_iter().chain(self.log_aside_command())).join(" && "))
     }
 
     fn install_command(&self) -> String {
@@ -324,8 +353,10 @@ impl<'a> Dirs<'a> {
     }
 }
 
-fn restore_of(file: &str) -> String {
-    format!("snapshot restore {file} --bump-revision={} --mark-compacted", unseen_revision(0, 0))
+fn restore_of(file: &Path) -> String {
+    // etcd's own database has no digest.
+    let skip = if file.ends_with(STORE_PATH) { " --skip-hash-check" } else { "" };
+    format!("snapshot restore {}{skip} --bump-revision={} --mark-compacted", quoted(file), unseen_revision(0, 0))
 }
 
 /// `None` for a member whose machine is lost.

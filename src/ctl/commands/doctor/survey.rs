@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use super::facts::{Cluster, Listed, Member, Status, host};
 use crate::client::{Client, Log, Settings, connect};
+use crate::commands::recover::probe;
 use crate::commands::top::ask;
 use crate::flags::Flags;
 use crate::security;
@@ -77,12 +78,11 @@ async fn member(settings: &Settings, endpoint: &str) -> Result<Member, String> {
     if status.as_ref().is_ok_and(|status| status["leader_id"].is_string()) {
         let _ = timeout(limit, Client::new(settings, vec![endpoint.to_owned()], Log::Command)?.log_in()).await;
     }
-    let get = async |path| timeout(limit, settings.page(endpoint, "GET", path)).await.ok()?.ok();
-    let (page, metrics) = match &status {
+    let page = match &status {
         Err(why) if why.starts_with("dial ") => return Err(why.clone()),
-        _ => tokio::join!(get("/lockstep/recovery?verify"), get("/metrics")),
+        _ => probe::verify(settings, endpoint).await,
     };
-    let mut page = fields(page.and_then(|(_, body)| serde_json::from_str(&body).ok()).unwrap_or_default());
+    let mut page = fields(page.unwrap_or_else(|unfinished| unfinished));
     // The two pages mean different things by these names.
     page.remove("version");
     let archive = page.remove("archive");
@@ -99,6 +99,7 @@ async fn member(settings: &Settings, endpoint: &str) -> Result<Member, String> {
     let status = serde_json::from_value::<Status>(page.into()).ok();
     let status = status.filter(|status| !status.member_id.is_empty() || status.waiting.is_some());
     let status = status.ok_or("the answer is not the status of a member")?;
+    let metrics = timeout(limit, settings.page(endpoint, "GET", "/metrics")).await.ok().and_then(Result::ok);
     let metrics = metrics.filter(|(code, _)| *code == 200).map(|(_, page)| page).unwrap_or_default();
     let is_leaderless = status.leader_id.is_none() && status.waiting.is_none();
     let refuses_calls =

@@ -1,6 +1,6 @@
 //! Sorts the members by history, chooses the history that is kept, and counts its voters.
 
-use super::facts::{Cluster, Listed, Member};
+use super::facts::{Cluster, Listed, Member, distinct};
 
 /// The members of one history; never empty.
 pub(super) struct Side<'a>(pub Vec<&'a Member>);
@@ -96,15 +96,22 @@ impl<'a> Side<'a> {
 impl<'a> View<'a> {
     /// `None` without members.
     pub(super) fn of(cluster: &'a Cluster) -> Option<View<'a>> {
-        View::choose(cluster, true)
+        View::choose(cluster, |_| false)
     }
 
     /// The view that keeps a serving history, if this one gives it up.
     pub(super) fn of_serving_rival(&self) -> Option<View<'a>> {
-        View::choose(self.cluster, false).filter(|other| other.serves() && !self.serves())
+        View::choose(self.cluster, |side| side.serves()).filter(|other| other.serves() && !self.serves())
     }
 
-    fn choose(cluster: &'a Cluster, doubts_usurpers: bool) -> Option<View<'a>> {
+    /// The view that keeps a restore which has not reached a quorum, if this one gives it up.
+    pub(super) fn of_unfinished_restore(&self) -> Option<View<'a>> {
+        let is_unfinished = |side: &Side| side.began() == "restored" && side.best().history().is_pending();
+        View::choose(self.cluster, is_unfinished)
+            .filter(|other| is_unfinished(&other.kept) && !is_unfinished(&self.kept))
+    }
+
+    fn choose(cluster: &'a Cluster, is_preferred: fn(&Side) -> bool) -> Option<View<'a>> {
         let (mut blank, with_data): (Vec<&Member>, Vec<&Member>) = cluster.members.iter().partition(|it| it.is_blank());
         let mut sides: Vec<Side> = Vec::new();
         for member in with_data {
@@ -119,7 +126,7 @@ impl<'a> View<'a> {
         rivals.push(first);
         let rank = |side: &Side| {
             let is_usurper = rivals.iter().any(|other| !std::ptr::eq(side, other) && side.is_usurper_of(other));
-            (!(doubts_usurpers && is_usurper), side.serves(), side.0.len(), side.revision())
+            (is_preferred(side), !is_usurper, side.serves(), side.0.len(), side.revision())
         };
         let kept = (0..rivals.len()).max_by_key(|at| rank(&rivals[*at]))?;
         let mut kept = rivals.remove(kept);
@@ -131,6 +138,13 @@ impl<'a> View<'a> {
 
     pub(super) fn serves(&self) -> bool {
         self.kept.serves()
+    }
+
+    /// The given endpoints, and one for each further member.
+    pub(super) fn endpoints(&self) -> Vec<String> {
+        let answered = self.all().map(|member| &member.endpoint);
+        let unasked = self.listed().iter().filter(|listed| self.member(&listed.id).is_none());
+        distinct(self.cluster.given.iter().chain(answered).chain(unasked.filter_map(|it| it.client_urls.first())))
     }
 
     /// The members of all histories.
@@ -233,6 +247,8 @@ impl<'a> View<'a> {
     pub(super) fn is_too_small(&self) -> bool {
         let is_remnant =
             self.kept.began() == "recovered" || self.kept.began() == "restored" && self.former_members().len() > 1;
+        // An etcd tells neither its history nor its flags.
+        let is_remnant = is_remnant || self.best.is_etcd() && self.stray_endpoints().next().is_some();
         self.listed().len() == 2 && self.voters().count() == 2 || self.listed().len() == 1 && is_remnant
     }
 
