@@ -28,13 +28,19 @@ pub struct Operator<'a> {
 impl Operator<'_> {
     /// Takes one step after the other, until `doctor` finds no problem in the cluster.
     pub fn cure(site: &mut Site) -> Operator<'_> {
-        let mut of_cluster = "lockstepctl doctor".to_owned();
+        let mut of_cluster = site.doctor.clone();
+        // What `doctor` has asked to add to the command of a member that exits.
+        let mut additions = String::new();
         let mut operator = Operator { site, started: Vec::new(), losses: Vec::new(), transcript: String::new() };
         let (began, mut repeated) = (Instant::now(), (Value::Null, Instant::now()));
         loop {
             assert!(began.elapsed() < 2 * PATIENCE, "the cluster is not cured:\n{}", operator.transcript);
-            let line = operator.advice_of_an_exit().unwrap_or_else(|| of_cluster.clone());
-            let ended = operator.sh(&format!("{line} -w json"));
+            let mut line = operator.advice_of_an_exit().map_or_else(|| of_cluster.clone(), |line| line + &additions);
+            let mut ended = operator.sh(&format!("{line} -w json"));
+            if let Some(flags) = operator.flags_without_data().filter(|_| ended.stderr.contains("Without any data")) {
+                line += &flags;
+                ended = operator.sh(&format!("{line} -w json"));
+            }
             if ended.stderr.contains("start the members") {
                 operator.transcript += "no member answers\n";
                 (0..operator.site.cluster.members.len()).for_each(|i| operator.start(i, &[]));
@@ -44,8 +50,9 @@ impl Operator<'_> {
                 return operator;
             }
             let report: Value = serde_json::from_str(&ended.stdout).expect(&ended.stderr);
-            // No step cures a busy machine. Findings about voters and data come before this one.
-            if report["findings"][0]["text"].as_str().is_some_and(|text| text.contains("fsyncs of its log")) {
+            // No step cures a busy machine or ends a migration. Findings about voters and data come before these.
+            let worst = report["findings"][0]["text"].as_str().unwrap_or_default();
+            if worst.contains("fsyncs of its log") || worst.starts_with("The versions differ") {
                 return operator;
             }
             let mut next = &report["next"];
@@ -58,6 +65,7 @@ impl Operator<'_> {
             while match next["otherwise"]["when"].as_str() {
                 Some("lasts") => repeated.1.elapsed() > LASTING,
                 Some("lost") => steps(next).iter().all(|step| operator.site.gone.contains(&operator.index(step))),
+                Some("unwanted") => operator.site.wants_restore,
                 _ => false,
             } {
                 next = &next["otherwise"];
@@ -68,6 +76,9 @@ impl Operator<'_> {
                 let stops = |earlier: &Value| earlier["kind"] == "stop" && earlier["member"] == step["member"];
                 let moves = step["command"].as_str().is_some_and(|command| command.contains("/aside-"));
                 assert!(!moves || steps(next)[..nth].iter().any(stops), "files move without a stop: {next:#}");
+                if let Some((_, rest)) = step["advice"].as_str().and_then(|advice| advice.split_once("and add `")) {
+                    additions = format!(" {}", rest.split('`').next().expect("flags"));
+                }
                 if !operator.take(step) {
                     break;
                 }
@@ -112,11 +123,11 @@ impl Operator<'_> {
             return;
         }
         self.transcript += &format!("start m{i} {}\n", flags.join(" "));
-        let member = &mut self.site.cluster.members[i];
+        let (url, member) = (self.site.url(i), &mut self.site.cluster.members[i]);
         member.kill();
         self.started.retain(|(started, _)| *started != i);
         self.started.push((i, member.log().len()));
-        let (usual, url) = (member.args_mut().clone(), member.client_url());
+        let usual = member.args_mut().clone();
         member.add_flags(flags);
         member.spawn();
         *member.args_mut() = usual;
@@ -130,6 +141,15 @@ impl Operator<'_> {
         let log = self.site.cluster.members[i].log().split_off(from);
         let advice = log.rsplit('`').find(|part| part.starts_with("lockstepctl doctor --data-dir"));
         Some(advice.unwrap_or_else(|| panic!("m{i} exits without advice:\n{log}\n{}", self.transcript)).to_owned())
+    }
+
+    /// The flags of the first member that `doctor` asks for, if no member has a directory.
+    fn flags_without_data(&mut self) -> Option<String> {
+        let (members, wanted) =
+            (&mut self.site.cluster.members, ["--name", "--data-dir", "--initial-adv", "--backup-dir"]);
+        let mut flags = members[0].args_mut().clone();
+        flags.retain(|flag| wanted.iter().any(|start| flag.starts_with(start)));
+        members.iter().all(|member| !member.data_dir.exists()).then(|| format!(" {}", flags.join(" ")))
     }
 
     fn index(&self, step: &Value) -> usize {

@@ -10,14 +10,23 @@ use lockstep::proto::etcdserverpb::{AlarmRequest, AlarmType, RangeRequest, alarm
 use lockstep_core::mvcc::Store;
 use lockstep_host::os::disk::RealDisk;
 
+use crate::util::certificates::Authority;
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
 use crate::util::noise;
+use crate::util::oracle::Etcd;
+use crate::util::port::Port;
+use crate::util::process::lockstepd;
 use crate::util::request::{get, put};
 use crate::util::search::positions;
 use crate::util::wait::eventually;
+
+/// In the place of flags: clients and peers need certificates, and the operator has flags instead of variables.
+pub const TLS: &str = "TLS";
+/// In the place of flags: all members but the first are etcds.
+pub const MIXED: &str = "MIXED";
 
 pub struct Site {
     pub cluster: Cluster,
@@ -25,7 +34,13 @@ pub struct Site {
     pub writes: Vec<Write>,
     /// The members whose machines are lost for good.
     pub gone: Vec<usize>,
+    /// The command with which the operator begins.
+    pub doctor: String,
+    /// Whether the operator prefers a restored history to the one that serves.
+    pub wants_restore: bool,
     has_users: bool,
+    /// With TLS: the CA, and a port without TLS at each member, which only the test knows.
+    tls: Option<(Authority, Vec<Port>)>,
 }
 
 pub struct Write {
@@ -38,20 +53,32 @@ pub struct Write {
 
 impl Site {
     /// In `flags`, `%` is a shared folder, and `@` a path of the member's own. The keys are `first` and `second`.
-    pub fn new(size: usize, flags: &str) -> Site {
+    pub fn new(size: usize, flags: &str) -> Option<Site> {
         // The check would delay each change of the membership by 5 s. Some cases turn it on.
         let mut cluster =
             Cluster::prepare(Kind::Lockstepd, size, &["--strict-reconfig-check=false"]).expect("lockstepd");
         let flags = flags.replace('%', &cluster.dir().to_string_lossy());
         for member in &mut cluster.members {
             let flags = flags.replace('@', &member.data_dir.with_extension("").to_string_lossy());
-            member.add_flags(&Vec::from_iter(flags.split_whitespace()));
+            member.add_flags(&Vec::from_iter(flags.split_whitespace().filter(|flag| flag.starts_with("--"))));
         }
-        cluster.start_all();
+        for member in cluster.members.iter_mut().skip(1).filter(|_| flags == MIXED) {
+            member.run_as(&Etcd::V35Newest.program("etcd")?);
+        }
         let ctl = Ctl::within(cluster.dir()).with("ETCDCTL_ENDPOINTS", &cluster.endpoints());
-        let mut site = Site { cluster, ctl, writes: Vec::new(), gone: Vec::new(), has_users: false };
+        let (doctor, writes, gone) = ("lockstepctl doctor".to_owned(), Vec::new(), Vec::new());
+        let mut site = Site { cluster, ctl, writes, gone, doctor, wants_restore: false, has_users: false, tls: None };
+        if flags == TLS {
+            site.secure();
+        }
+        site.cluster.start_all();
         site.write("first").write("second");
-        site
+        Some(site)
+    }
+
+    /// A client URL without TLS.
+    pub fn url(&self, i: usize) -> String {
+        self.tls.as_ref().map_or_else(|| self.cluster.members[i].client_url(), |(_, ports)| ports[i].url())
     }
 
     pub fn runs(&mut self, i: usize) -> bool {
@@ -60,7 +87,7 @@ impl Site {
     }
 
     pub fn client(&self, i: usize) -> Client {
-        let mut client = self.cluster.client(i);
+        let mut client = Client::connect(&self.url(i));
         if self.has_users {
             eventually("a login", || client.log_in("root", "secret"));
         }
@@ -91,6 +118,24 @@ impl Site {
         self
     }
 
+    pub fn want_restore(&mut self) -> &mut Site {
+        self.wants_restore = true;
+        self
+    }
+
+    /// From its next start on, an etcd is a `lockstepd`.
+    pub fn adopt(&mut self, i: usize) -> &mut Site {
+        self.cluster.members[i].run_as(&lockstepd());
+        self.add_flag(i, "--adopt-etcd-data")
+    }
+
+    pub fn damage_newest_backup(&mut self) -> &mut Site {
+        let files = fs::read_dir(self.dir(0).with_extension("backups")).expect("a folder").flatten();
+        let backups = files.map(|file| file.path()).filter(|path| path.extension().is_some_and(|it| it == "db"));
+        self.overwrite(&backups.max().expect("a backup"), 1);
+        self
+    }
+
     pub fn enable_users(&mut self) -> &mut Site {
         self.run("user add root:secret").run("user grant-role root root").run("auth enable");
         (self.has_users, self.ctl) = (true, self.ctl.clone().with("ETCDCTL_USER", "root:secret"));
@@ -112,7 +157,7 @@ impl Site {
         self.kill(members);
         members.iter().for_each(|i| self.cluster.members[*i].spawn());
         for i in members {
-            let url = self.cluster.members[*i].client_url();
+            let url = self.url(*i);
             eventually("the member answers or exits", || !self.runs(*i) || http_get(&url, "/version").is_some());
         }
         self
@@ -143,7 +188,8 @@ impl Site {
     pub fn damage_log(&mut self, members: &[usize]) -> &mut Site {
         for dir in members.iter().map(|i| self.dir(*i)) {
             let log = Some(dir.with_extension("wal")).filter(|log| log.exists()).unwrap_or(dir.join("member/wal"));
-            self.overwrite(&log.join("0000000000000001.seg"), 1);
+            let files = ["0000000000000001.seg", "0000000000000000-0000000000000000.wal"].map(|name| log.join(name));
+            self.overwrite(files.iter().find(|file| file.exists()).expect("a log"), 1);
         }
         self
     }
@@ -243,12 +289,6 @@ impl Site {
         self.run(&format!("member add m{i} --learner --peer-urls={}", self.cluster.members[i].peer_url()))
     }
 
-    pub fn fill(&mut self) -> &mut Site {
-        let (client, value) = (self.client(0), noise(300_000));
-        eventually("a refusal", || client.put(put("big", &value)).is_err_and(|why| why.message().contains("space")));
-        self
-    }
-
     pub fn accuse(&mut self, i: usize) -> &mut Site {
         let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Corrupt.into());
         let request = AlarmRequest { action, alarm, member_id: self.cluster.member_id(i) };
@@ -262,6 +302,20 @@ impl Site {
         let end = format!(" to {}, ", self.writes.last().expect("a write").revision);
         eventually("the archive is complete", || self.ctl.run(&line).stdout.contains(&end));
         self
+    }
+
+    fn secure(&mut self) {
+        let (authority, ports) =
+            (Authority::new(), Vec::from_iter(self.cluster.members.iter().map(|_| Port::reserve())));
+        let (peer, root) = (authority.issue("peer", &["127.0.0.1"]), authority.issue("root", &[]));
+        for (member, port) in self.cluster.members.iter_mut().zip(&ports) {
+            member.secure(&peer);
+            let urls = format!("--listen-client-urls={},{}", member.client_url(), port.url());
+            member.add_flags(&[&urls, "--peer-cert-allowed-cn=peer"]);
+        }
+        self.doctor += &format!(" --endpoints={} --cacert={}", self.cluster.endpoints(), root.trusted_ca_file);
+        self.doctor += &format!(" --cert={} --key={}", root.cert_file, root.key_file);
+        (self.ctl, self.tls) = (Ctl::within(self.cluster.dir()), Some((authority, ports)));
     }
 
     fn dir(&self, i: usize) -> PathBuf {
