@@ -92,7 +92,7 @@ impl Guards {
         let guard = Guard::new(local, &status, joins);
         site.machine(id).is_guarded = !guard.is_open();
         let (publications, ignored_ms) = (Some(BTreeSet::new()), Some(BTreeMap::new()));
-        let border = Border::new(site.files_of(id).history());
+        let border = Border::new(site.files_of(id));
         self.of.insert(id, Guarded { guard, border, publications, vouching: BTreeSet::new(), ignored_ms });
         site.after(0, id, site.boot_of(id) + 1, What::Guard(Step::Publish));
         Ok(true)

@@ -42,7 +42,7 @@ impl GuardDriver {
         Arc::new(GuardDriver {
             guard: Mutex::new(guard),
             is_open,
-            border: Mutex::new(Border::new(files.history())),
+            border: Mutex::new(Border::new(files.clone())),
             files,
             node,
             clock,

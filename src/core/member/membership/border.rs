@@ -11,6 +11,7 @@ use super::Membership;
 use super::guard::took_part;
 use super::history::History;
 use crate::member::raft::Status;
+use crate::member::repair::files::Files;
 
 /// What a member tells one peer about itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,12 +38,13 @@ pub enum Known {
 }
 
 /// What a running member remembers between two requests.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Border {
+    files: Files,
     /// From the note beside the log. After a crash, the store may be behind it.
     noted: History,
     /// The peers that were strangers while this member was unused. They stay so until their history changes, because
-    /// this member's first vote comes before its seal.
+    /// this member's first vote comes before its seal. A note keeps them for a restart between the two.
     former: BTreeMap<u64, History>,
     /// The last answer of each peer.
     answers: BTreeMap<u64, Option<Claim>>,
@@ -88,8 +90,8 @@ impl Claim {
 }
 
 impl Border {
-    pub fn new(noted: Option<History>) -> Border {
-        Border { noted: noted.unwrap_or_default(), ..Border::default() }
+    pub fn new(files: Files) -> Border {
+        Border { noted: files.history().unwrap_or_default(), former: files.former(), answers: BTreeMap::new(), files }
     }
 
     pub fn claim(&self, status: &Status, membership: &Membership, peer: u64) -> Claim {
@@ -120,10 +122,12 @@ impl Border {
             && !mutation!(EmptyOutvotesRestore)
     }
 
-    /// The process at a peer's URL has answered. Returns this member's claim, for the comparison.
+    /// The process at a peer's URL has answered. Returns this member's claim, for the comparison. Writes to the disk
+    /// when a restored member meets a former peer for the first time, and when that peer's history changes.
     pub fn answered(&mut self, status: &Status, membership: &Membership, peer: u64, theirs: Option<&Claim>) -> Claim {
         self.answers.insert(peer, theirs.copied());
-        if self.former.get(&peer) != theirs.map(|claim| &claim.history) {
+        let before = self.former.get(&peer).copied();
+        if before != theirs.map(|claim| claim.history) {
             self.former.remove(&peer);
         }
         let own = self.claim(status, membership, peer);
@@ -131,6 +135,10 @@ impl Border {
             Some(theirs) => self.former.insert(peer, theirs.history),
             None => self.former.remove(&peer),
         };
+        if self.former.get(&peer) != before.as_ref() {
+            // This process refuses the peer without the note, too.
+            let _ = self.files.set_former(&self.former);
+        }
         own
     }
 }

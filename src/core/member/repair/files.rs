@@ -3,12 +3,14 @@
 //! ```text
 //! member/peers.json     who this member is and where its peers are, for when neither log nor store can tell
 //! member/history.json   the identity of the history; the log has a copy beside it
+//! member/former.json    the peers that still have the history from before this member's restore
 //! member/damage.json    the last process has ended because of damage that a boot would not find
 //! member/diverged.json  the other members have lost writes that this one has
 //! member/aside          exists while log and store are being put aside
 //! damaged/member/       what the last repair has put aside; `lockstepctl salvage` can read it
 //! ```
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -16,17 +18,21 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Part;
+use crate::bit_flip::Corrector;
 use crate::member::boot::{SNAP_DIR, STORE_PATH, WAL_DIR};
 use crate::member::membership::Membership;
 use crate::member::membership::history::History;
+use crate::member::remains::Remains;
 use crate::ports::disk::{Disk, Open, read_with_retry};
 use crate::wal::Wal;
+use crate::wal::salvage::Log;
 
 const ASIDE_DIR: &str = "damaged";
 const MEMBER_DIR: &str = "member";
 const PEERS_PATH: &str = "member/peers.json";
 const DAMAGE_NAME: &str = "damage.json";
 const HISTORY_NAME: &str = "history.json";
+const FORMER_PATH: &str = "member/former.json";
 const DIVERGED_PATH: &str = "member/diverged.json";
 const MOVING_PATH: &str = "member/aside";
 const HEADROOM_BYTES: u64 = 128 << 20;
@@ -101,7 +107,33 @@ impl Files {
 
     /// Before a new log is created.
     pub(crate) fn forget_history(&self) -> io::Result<()> {
+        remove(&*self.disk, FORMER_PATH)?;
         self.places(HISTORY_NAME).into_iter().try_for_each(|(disk, path)| remove(disk, &path))
+    }
+
+    /// By member ID. Once the history has its seal, that keeps these peers out.
+    pub(crate) fn former(&self) -> BTreeMap<u64, History> {
+        let is_sealed = self.history().is_some_and(History::is_named);
+        if is_sealed { BTreeMap::new() } else { read(&*self.disk, FORMER_PATH).unwrap_or_default() }
+    }
+
+    pub(crate) fn set_former(&self, former: &BTreeMap<u64, History>) -> io::Result<()> {
+        if former.is_empty() { remove(&*self.disk, FORMER_PATH) } else { write(&*self.disk, FORMER_PATH, former) }
+    }
+
+    /// Whether these are restored files whose identity does not yet tell their cluster from the former one.
+    pub(super) fn is_fresh_restore(&self) -> bool {
+        let has_no_entries = || self.log().is_some_and(|log| log.snapshot == (log.last_index, 1));
+        self.peers().is_none() && self.has_unused_log()
+            || !self.former().is_empty()
+            || !self.history().is_some_and(History::is_named) && has_no_entries()
+    }
+
+    /// Whether these are the files of a new member that has received neither an entry nor a store.
+    pub(super) fn are_blank(&self) -> bool {
+        self.history().is_none()
+            && self.log().is_some_and(|log| log.last_index == 0)
+            && Remains::read(self, |_| true).last_index == 0
     }
 
     /// Whether a member with `--wal-dir` has another log in its data directory, on which nobody has run.
@@ -195,6 +227,12 @@ impl Files {
         self.clear_aside()?;
         move_file(&*self.disk, STORE_PATH, &aside(STORE_PATH))?;
         self.disk.sync_dir(&aside(SNAP_DIR)).and_then(|()| self.disk.sync_dir(SNAP_DIR))
+    }
+
+    /// `None` unless its end is readable.
+    fn log(&self) -> Option<Log> {
+        let log = Log::read(&*self.wal_disk, &self.wal_dir, &Corrector::with_budget(0), &mut |_, _| {});
+        log.ok().filter(|log| !log.is_cut)
     }
 
     /// `--wal-dir` is usually on another file system.

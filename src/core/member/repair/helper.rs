@@ -107,6 +107,10 @@ impl Helper {
         view: Arc<View>,
         status: &Status,
     ) -> Result<store::Gift, Declined> {
+        // With this member's term, a wiped member would pass its guard.
+        if question.is_unused && !to.client_urls.is_empty() {
+            return Err(never(format!("member {:x} has run before, with another data directory", to.id)));
+        }
         self.allowance.lock().check(now, &to.peer_urls).map_err(later)?;
         question.grant(view, status).map_err(later)
     }

@@ -149,9 +149,13 @@ impl Symptom {
 
 impl Setup {
     /// Whether a member that cannot boot asks for help. The flags of a member that was forced into a cluster of its own
-    /// still name its former cluster, so `--auto-repair` asks only noted peers.
+    /// still name its former cluster, so `--auto-repair` asks only noted peers. A repair of freshly restored files could
+    /// undo the restore, and repeating the restore loses nothing.
     pub fn asks_peers(&self, part: Part) -> bool {
-        self.flags.cover(part) && (self.flags.auto_rejoin || self.files.peers().is_some()) && !self.urls().is_empty()
+        self.flags.cover(part)
+            && (self.flags.auto_rejoin || self.files.peers().is_some())
+            && !self.urls().is_empty()
+            && !self.files.is_fresh_restore()
     }
 
     /// Chooses the cheapest repair, if [`Setup::asks_peers`] has agreed. The error is one of the log that the flags do
@@ -342,7 +346,10 @@ impl Patient {
             (Verdict::PutAside, Goal::PutAside { .. }) if !self.search.applicant.may_yield_to(History::default()) => {
                 self.obey(Verdict::Wait("it cannot show that its cluster has the history of these files".to_owned()))
             }
-            (Verdict::PutAside, Goal::PutAside { .. }) => Some(Action::End(Ok(Outcome::PutAside))),
+            (Verdict::PutAside, Goal::PutAside { files, .. }) => {
+                let is_waste = files.are_blank() && files.are_in_the_way(0);
+                Some(Action::End(Ok(if is_waste { Outcome::Discard } else { Outcome::PutAside })))
+            }
             (Verdict::Enter(place), Goal::Place { .. }) => Some(self.enter(place)),
             (other, _) => Some(Action::End(Err(format!("a peer has answered {other:?}")))),
         }

@@ -182,9 +182,11 @@ impl Search {
             if self.founds == Some(*cluster_id) {
                 self.applicant.token = None;
             }
+            let others = |own: &Member| members.iter().filter(|it| !it.is_learner && it.id != own.id).count();
             match self.applicant.among(members) {
-                // An empty log has forgotten nothing.
-                Some(own) if Some(own.id) == self.owner => {
+                // An empty log has forgotten nothing, unless its member has published itself from another volume.
+                // One of two voters cannot be replaced, so the guard decides there.
+                Some(own) if Some(own.id) == self.owner && (own.client_urls.is_empty() || others(own) < 2) => {
                     self.is_replaced = false;
                     return Plan::Enter(Place { member_id: own.id, cluster_id: *cluster_id, members: members.clone() });
                 }

@@ -36,6 +36,9 @@ pub struct Question {
     from_main: i64,
     #[prost(int64, tag = "3")]
     from_sub: i64,
+    /// The member has neither voted nor followed a leader with this log.
+    #[prost(bool, tag = "4")]
+    pub(super) is_unused: bool,
 }
 
 /// A store that a member is ready to give.
@@ -104,7 +107,9 @@ impl Fetcher {
     pub fn question(&self) -> Question {
         let (first, from) = (self.wal.first_index(), self.snapshots.wanted().unwrap_or_default());
         let least_index = if first == self.mark.index + 1 { self.mark.index } else { first };
-        Question { least_index, from_main: from.main, from_sub: from.sub }
+        let state = self.wal.hard_state();
+        let is_unused = state.term() <= 1 && state.vote() == 0;
+        Question { least_index, from_main: from.main, from_sub: from.sub, is_unused }
     }
 
     /// Receives a store, and puts it in place. Returns the index of its entry. The damaged store is put aside, but
