@@ -86,6 +86,7 @@ fn episodes_find_what_real_clients_have_met() {
 #[test]
 fn operators_expose_careless_automation() {
     succeeds("hunt --id histories-mixed,stranger-removes,foreign-caller-ignored,old-copy-forgotten --starts 1");
+    succeeds("hunt --id former-log-replayed,salvage-mixes-histories,waiting-counts-as-dead --starts 1");
 }
 
 #[test]

@@ -49,6 +49,46 @@ fn a_change_that_cannot_finish_does_not_begin() {
     check("9s damage-values 1; 13s retain 1", "the data of m1 is damaged");
 }
 
+/// Both restores have one origin, and the second has no seal yet.
+#[test]
+fn a_second_restore_of_one_file_outlasts_a_restart() {
+    let twice = "4s save 3; 4s restore 1,2,3 from 3; 9s restore 3 from 3; 11s restore 1 from 3";
+    check(&format!("{twice}; 12.65s stop 1; 12.65s crash 3; 20s start 1"), "3 has published itself in history");
+    check(&format!("{twice}; 12.65s damage-store 3"), "3 exits: the store member/snap/db is damaged");
+}
+
+#[test]
+fn a_fresh_restore_takes_nothing_from_the_former_cluster() {
+    check("4s save 3; 6s restore 3 from 3; 6s damage-store 3", "3 exits: the store member/snap/db is damaged");
+    check("4s save 3; 4s wal-dir 1,2,3; 9s restore 1,2,3 from 3", "restored without --wal-dir");
+}
+
+/// The store lacks the first removals, so the second ones are appended, and then refused.
+#[test]
+fn a_cluster_that_is_forced_twice_can_grow() {
+    check("4s force 2; 5.5s force 2; 8s wipe 3; 8s add 3", "2 proposes ConfChangeAddNode");
+}
+
+#[test]
+fn a_volume_that_returns_with_an_empty_log_rejoins() {
+    let waits = "4s save 1; 4s stop 2,3; 4s restore 1 from 1; 4s wipe 2,3; 6s start 2,3; 6.1s unmount 2";
+    check(&format!("{waits}; 14s mount 2"), "2 puts its files aside");
+}
+
+#[test]
+fn a_wiped_member_gets_no_store_under_its_former_id() {
+    let acts = "4s operator stop 1,2\n4s operator wipe 3\n8s operator damage-store 3\n8s operator start 1,2";
+    let trace = played(&format!("members 3\nuntil 12s\ndefaults server\n{acts}"));
+    assert!(trace.contains("has run before, with another data directory"), "{trace}");
+}
+
+#[test]
+fn recovery_and_salvage_keep_acknowledged_writes() {
+    check("4s stop 3; 7s damage-log 1,2; 7s start 3; 11s recover 3", "machine 1 may have writes");
+    check("7s stop 1,2; 11s recover 3", "3 is recovered");
+    check("4s save 1; 4s restore 1,2,3 from 1; 12s salvage 1 from 1; 12s stop 1,2,3", "1 is salvaged");
+}
+
 #[test]
 fn wrong_lines_are_refused() {
     for (lines, expected) in [

@@ -37,6 +37,9 @@ const VERBS: &[(Verb, &str, &str)] = &[
     (Verb::Add, "add", ""),
     (Verb::Standby, "standby", ""),
     (Verb::Retain, "retain", ""),
+    (Verb::WalDir, "wal-dir", ""),
+    (Verb::Recover, "recover", ""),
+    (Verb::Salvage, "salvage", "from"),
 ];
 
 #[derive(Clone, Debug)]
@@ -72,6 +75,9 @@ pub enum Verb {
     Add,
     Standby,
     Retain,
+    WalDir,
+    Recover,
+    Salvage,
 }
 
 impl Fault for Act {
@@ -104,7 +110,9 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
     };
     let machines = words.members("the machines")?;
     let others = match verb {
-        Verb::Restore => vec![words.expect(word).and_then(|()| words.member("the machine that was saved"))?],
+        Verb::Restore | Verb::Salvage => {
+            vec![words.expect(word).and_then(|()| words.member("the machine that was saved"))?]
+        }
         Verb::Flags => words.expect(word).and_then(|()| words.members("the machines in the flags"))?,
         _ => Vec::new(),
     };

@@ -158,7 +158,7 @@ pub fn boot(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config) -> Re
         let metadata = wal::Metadata { member_id: config.member_id, cluster_id: config.cluster_id };
         drop(Wal::create(wal_disk.clone(), &config.wal_dir, metadata, config.wal)?);
     }
-    let is_outdated = |noted: &History| noted.is_pending() && history.is_inherited();
+    let is_outdated = |noted: &History| noted.is_pending() && history.is_inherited() || mutation!(FormerLogReplayed);
     if let Some(noted) = files.history().filter(|noted| noted.is_unrelated(history) && !is_outdated(noted)) {
         check_restored_log(&files, history)?;
         let (log, store) = (noted.shown(), history.shown());
@@ -274,7 +274,7 @@ pub fn check_log_continues(first: u64, last: u64, mark: SnapshotMark, applied: u
 /// Fails if a restore has put its log into the data directory, where a member with `--wal-dir` does not look. That is
 /// no damage: a repair would undo the restore, and so would the former log.
 fn check_restored_log(files: &Files, store: History) -> Result<(), Error> {
-    match store.is_pending() && files.has_unused_log() {
+    match store.is_pending() && files.has_unused_log() && !mutation!(FormerLogReplayed) {
         true => Err(Error::Raft(format!(
             "the store has been restored without --wal-dir, so its log is in {WAL_DIR}, and --wal-dir has no log of \
              this history; {DOCTOR}"

@@ -75,3 +75,13 @@ impl Buckets for Tables<'_> {
         Ok(self.0.table(bucket).entries.clone().into_iter().collect())
     }
 }
+
+/// Compares the ends of two logs of one history, each as term and index. A term of 0 is unknown.
+pub fn is_newer(one: (u64, u64), other: (u64, u64)) -> bool {
+    if one.0 == 0 || other.0 == 0 { one.1 > other.1 } else { one > other }
+}
+
+/// Whether a waiting member whose files end at `last` may have writes that a recovery from the `chosen` log would drop.
+pub fn may_have_more(last: (u64, u64), chosen: (u64, u64)) -> bool {
+    (last.1 == 0 || is_newer(last, chosen)) && !mutation!(WaitingCountsAsDead)
+}

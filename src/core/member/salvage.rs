@@ -17,6 +17,7 @@ use prost::Message;
 
 use super::auth::{Auth, Change, ROOT};
 use super::lease::Table;
+use super::membership::history::{History, origin_of};
 use super::tenants::{self, Tenants};
 use crate::mvcc::read::Error;
 use crate::mvcc::{Bucket, Store, View, header};
@@ -37,6 +38,27 @@ pub struct Decisions {
     pub is_root_lost: bool,
     /// The user `root` got its role again.
     pub is_root_granted: bool,
+}
+
+/// How a backup or an archive relates to the history of the damaged directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kinship {
+    Same,
+    /// The history began with a restore of this copy, whose own index is therefore one of another log.
+    Origin,
+    Other,
+    Unknown,
+}
+
+/// `own` is the history of the directory, and `theirs` that of the copy.
+pub fn kinship(own: History, theirs: History, copy: &View) -> Result<Kinship, Error> {
+    Ok(match own {
+        _ if own.is_named() && own == theirs || mutation!(SalvageMixesHistories) => Kinship::Same,
+        // A forced cluster may have raised its revision, which no entry describes.
+        _ if own.beginning() == "restored" && own.origin == origin_of(copy)? => Kinship::Origin,
+        _ if own.differs(theirs) => Kinship::Other,
+        _ => Kinship::Unknown,
+    })
 }
 
 /// Takes a store that has just been opened, and must be opened again afterwards. `is_current` tells the keys of the

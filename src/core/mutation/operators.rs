@@ -140,4 +140,34 @@ rows! {
         members: 3,
         knobs: [],
     }
+
+    /// Writes from after the snapshot return.
+    FormerLogReplayed "former-log-replayed" {
+        about: "a member applies its former log in `--wal-dir` to a restored store",
+        source: "docs/internals/repair.md",
+        checkers: &["operators"],
+        trigger: &["operator"],
+        members: 3,
+        knobs: [],
+    }
+
+    /// The entries up to the backup's index are skipped.
+    SalvageMixesHistories "salvage-mixes-histories" {
+        about: "`salvage` continues a backup with the log of another history",
+        source: "docs/internals/repair.md",
+        checkers: &["operators"],
+        trigger: &["operator"],
+        members: 3,
+        knobs: [],
+    }
+
+    /// The survivor is behind them.
+    WaitingCountsAsDead "waiting-counts-as-dead" {
+        about: "`cluster recover` ignores the logs of members that wait for a repair",
+        source: "docs/internals/repair.md",
+        checkers: &["operators"],
+        trigger: &["operator"],
+        members: 3,
+        knobs: [],
+    }
 }

@@ -1,12 +1,15 @@
 //! Carries out what the operator does to a machine.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use lockstep_core::interop::store::{Export, For};
 use lockstep_core::member::boot::{self, STORE_PATH, WAL_DIR};
+use lockstep_core::mvcc::View;
+use lockstep_core::ports::disk::Disk;
 
 use super::Fleet;
-use super::host::{Volume, initial};
+use super::host::{SEPARATE_WAL_DIR, Volume, initial};
 use super::ledger::{KEY_PREFIX, Past, Truth, large_value, writes_in};
 use crate::disk::Loss;
 use crate::fault::operator::{Act, Verb};
@@ -25,7 +28,7 @@ impl Fleet {
     }
 
     fn operate_on(&mut self, at: u64, act: &Act) -> Result<(), String> {
-        let now = self.now;
+        let (now, wal_dir) = (self.now, self.hosts[&at].volume.wal_dir());
         let host = self.host(at);
         match act.verb {
             Verb::Stop => {
@@ -40,12 +43,18 @@ impl Fleet {
                 self.hang_up(at);
             }
             Verb::Connect => (host.is_isolated, host.steady_since) = (false, now),
-            Verb::Save => self.save(at)?,
-            Verb::Restore => *self.idle_volume(at) = self.restored(at, act.others[0])?,
+            Verb::Save => self.save(at, self.running(at).ok_or("it is down")?.view())?,
+            Verb::Restore => self.restore(at, act.others[0])?,
             Verb::Wipe => *self.idle_volume(at) = Volume::default(),
             Verb::Unmount if host.unmounted.is_some() => return Err("it is not mounted".to_owned()),
             Verb::Unmount => self.host(at).unmounted = Some(std::mem::take(self.idle_volume(at))),
-            Verb::Mount => *self.idle_volume(at) = host.unmounted.take().ok_or("it is mounted")?,
+            Verb::Mount => {
+                let (mut volume, hidden) = (host.unmounted.take().ok_or("it is mounted")?, &host.volume.truth);
+                // An image of the volume has run in its place.
+                let is_same_member = hidden.member_id == volume.truth.member_id && hidden.past == volume.truth.past;
+                volume.truth.is_rolled_back |= is_same_member && matches!(hidden.past, Past::Of(_));
+                *self.idle_volume(at) = volume;
+            }
             Verb::Image => host.image = Some(host.volume.copy()),
             Verb::RollBack => {
                 let mut volume = host.image.as_ref().ok_or("there is no image")?.copy();
@@ -59,7 +68,7 @@ impl Fleet {
                 host.volume.capacity_bytes = Some(used_bytes + used_bytes / 2);
             }
             // The newest writes are spared: their loss would look like a torn tail.
-            Verb::DamageLog => self.damage(at, WAL_DIR, KEY_PREFIX.as_bytes(), 3)?.is_damaged = true,
+            Verb::DamageLog => self.damage(at, wal_dir, KEY_PREFIX.as_bytes(), 3)?.is_damaged = true,
             Verb::DamageStore => self.damage(at, STORE_PATH, b"redb", 0)?.is_damaged = true,
             Verb::DamageValues => self.damage(at, STORE_PATH, &large_value()[500..516], 0)?.lacks_values = true,
             Verb::Flags => {
@@ -73,6 +82,18 @@ impl Fleet {
             }
             Verb::Unforce => host.forces = false,
             Verb::Add | Verb::Standby => self.add(at, act.verb == Verb::Standby)?,
+            Verb::WalDir if host.volume.has_wal_dir => return Err("it has the flag".to_owned()),
+            Verb::WalDir => {
+                let Volume { disk, has_wal_dir, .. } = self.idle_volume(at);
+                let moved = disk.rename(WAL_DIR, SEPARATE_WAL_DIR);
+                moved
+                    .and_then(|()| disk.sync_dir("member"))
+                    .and_then(|()| disk.sync_dir(""))
+                    .map_err(|it| it.to_string())?;
+                *has_wal_dir = true;
+            }
+            Verb::Recover => self.recover(at)?,
+            Verb::Salvage => self.salvage(at, act.others[0]).map_err(|error| error.to_string())?,
             Verb::Retain => unreachable!("it concerns all machines"),
         }
         Ok(())
@@ -83,8 +104,7 @@ impl Fleet {
         &mut self.host(at).volume
     }
 
-    fn save(&mut self, at: u64) -> Result<(), String> {
-        let view = self.running(at).ok_or("it is down")?.view();
+    pub(super) fn save(&mut self, at: u64, view: Arc<View>) -> Result<(), String> {
         let (writes, mut file) = (writes_in(&view), Vec::new());
         writes.first().ok_or("it has no data")?;
         Export::new(view, For::Restore).and_then(|export| export.write(&mut file)).map_err(|it| it.to_string())?;
@@ -92,8 +112,20 @@ impl Fleet {
         Ok(())
     }
 
+    /// The command gets no `--wal-dir`, so a separate log stays.
+    fn restore(&mut self, at: u64, from: u64) -> Result<(), String> {
+        let mut restored = self.restored(at, from)?;
+        let volume = self.idle_volume(at);
+        for path in volume.disk.files().iter().filter(|path| path.starts_with(SEPARATE_WAL_DIR)) {
+            volume.disk.contents(path).and_then(|bytes| restored.disk.plant(path, &bytes)).expect("it is listed");
+            (restored.has_wal_dir, restored.truth.is_damaged) = (true, true);
+        }
+        *volume = restored;
+        Ok(())
+    }
+
     /// As in the runbook, the command names all initial machines, whatever the flags of the server say.
-    fn restored(&self, at: u64, from: u64) -> Result<Volume, String> {
+    pub(super) fn restored(&self, at: u64, from: u64) -> Result<Volume, String> {
         let (file, writes) = self.backups.get(&from).ok_or("there is no such snapshot")?;
         if at > self.knobs.members {
             return Err("it is a spare".to_owned());
@@ -102,7 +134,7 @@ impl Fleet {
         let config =
             boot::Config { cluster_id: local.cluster_id, initial_members, ..self.setup.boot_config(local.member_id) };
         let truth = Truth { past: Past::Restored(writes.clone()), writes: writes.clone(), ..Truth::default() };
-        Ok(Volume { disk: restored::disk_of(config, file), capacity_bytes: None, truth })
+        Ok(Volume { disk: restored::disk_of(config, file), truth, ..Volume::default() })
     }
 
     /// Flips a bit of each copy of these bytes in the files under `prefix`, except for the last `spared` ones.

@@ -23,6 +23,8 @@ use crate::member::SimMember;
 
 /// The default of `--initial-cluster-token`.
 pub(super) const TOKEN: &str = "etcd-cluster";
+/// The value of `--wal-dir`.
+pub(super) const SEPARATE_WAL_DIR: &str = "log";
 
 pub(super) struct Host {
     /// `--initial-cluster`
@@ -52,6 +54,8 @@ pub(super) struct Host {
 pub(super) struct Volume {
     pub disk: MemDisk,
     pub capacity_bytes: Option<u64>,
+    /// Whether its member runs with `--wal-dir`.
+    pub has_wal_dir: bool,
     pub truth: Truth,
 }
 
@@ -112,13 +116,17 @@ impl Host {
 
     pub(super) fn files(&self) -> Files {
         let disk = Arc::new(self.volume.disk.clone());
-        Files { disk: disk.clone(), wal_disk: disk, wal_dir: WAL_DIR.to_owned() }
+        Files { disk: disk.clone(), wal_disk: disk, wal_dir: self.volume.wal_dir().to_owned() }
     }
 }
 
 impl Volume {
     pub(super) fn copy(&self) -> Volume {
-        Volume { disk: self.disk.fork(), capacity_bytes: self.capacity_bytes, truth: self.truth.clone() }
+        Volume { disk: self.disk.fork(), truth: self.truth.clone(), ..*self }
+    }
+
+    pub(super) fn wal_dir(&self) -> &'static str {
+        if self.has_wal_dir { SEPARATE_WAL_DIR } else { WAL_DIR }
     }
 }
 

@@ -186,7 +186,9 @@ impl Ledger {
 
     /// Log and store are put aside, or deleted.
     pub(super) fn gives_up(&mut self, truth: &mut Truth, sponsor: &Past, elsewhere: &Writes) {
-        self.demand_kin(truth, sponsor, "files are given up for another history", "yields to a cluster");
+        if truth.past != Past::Empty {
+            self.demand_kin(truth, sponsor, "files are given up for another history", "yields to a cluster");
+        }
         let truth = std::mem::take(truth);
         self.destroys(&truth.past, &truth.writes, elsewhere);
     }
@@ -195,6 +197,31 @@ impl Ledger {
         let Some(lineage) = self.lineage(past).filter(|lineage| !lineage.has_amnesia) else { return };
         if let Some(last) = writes.difference(elsewhere).find(|number| lineage.acknowledged.contains_key(number)) {
             self.object("a last copy is destroyed", &format!("leaves no sound volume with write {last}"));
+        }
+    }
+
+    /// The member's store has these writes now.
+    pub(super) fn shows(&mut self, truth: &mut Truth, writes: Writes) {
+        if matches!(&truth.past, Past::Restored(saved) if *saved != writes) {
+            self.object(UNDONE, "has other writes than its snapshot, although no leader has committed one");
+        }
+        truth.writes.extend(writes);
+    }
+
+    /// `cluster recover` has forced this volume out of the `former` history, whose waiting members have these writes.
+    pub(super) fn recovers(&mut self, truth: &Truth, former: &Past, mut waiting: Writes) {
+        let Some(former) = self.lineage(former).filter(|lineage| !lineage.has_amnesia) else { return };
+        waiting.retain(|number| former.acknowledged.contains_key(number));
+        if let Some(forced) = self.lineage(&truth.past) {
+            waiting.into_iter().for_each(|number| _ = forced.acknowledged.entry(number).or_insert(0));
+        }
+    }
+
+    /// `salvage` has made a store with these writes, and reports no loss.
+    pub(super) fn salvages(&mut self, truth: &Truth, salvaged: &Writes) {
+        let is_judged = self.lineage(&truth.past).is_some_and(|lineage| !lineage.has_amnesia);
+        if let Some(lost) = truth.writes.difference(salvaged).next().filter(|_| is_judged) {
+            self.object("a salvage hides a loss", &format!("is salvaged without write {lost}"));
         }
     }
 

@@ -12,6 +12,7 @@
 //! running  a process after its boot
 //! peers    streams and requests between processes
 //! changes  sponsors, promotions, and the operator's changes of the membership
+//! rescue   `cluster recover` and `salvage`
 //! ledger   the checker: what may happen to data
 //! outcome  the checker: who must serve in the end
 //! ```
@@ -23,6 +24,7 @@ mod ledger;
 mod outcome;
 mod peers;
 pub(super) mod plots;
+mod rescue;
 mod running;
 mod start;
 

@@ -50,6 +50,11 @@ const PLOTS: &[&str] = &[
     "3000 standby N; 2000 unmount|damage-log A; 3000 mount A",
     "0 shrink-disk A; 0 damage-log A",
     "2000 damage-values A|A|A,B|C; 4000 retain A|A|A,B",
+    // A restore that overlooks `--wal-dir`.
+    "0 save A; 0..2000 wal-dir A|A,B,C; 4000 restore A,B,C|A from A",
+    // A recovery beside members that wait, and a salvage with a backup from before or after a restore.
+    "0 stop|stop|- C; 3000 damage-log|damage-store A,B; 0 start C; 4000 recover c",
+    "0 save A; 0 save b; 500 restore A,B,C from A; 4000 save|- b; 0..6000 salvage A from A|b; 0 restore A,B,C from A",
 ];
 
 const STRAYS: &[&str] = &[

@@ -152,7 +152,7 @@ impl Fleet {
                 let leader = running.leader.clone();
                 self.judge(at, |ledger, truth| ledger.copies(truth, &leader));
             }
-            Event::Published(view) => self.host(at).volume.truth.writes.extend(writes_in(&view)),
+            Event::Published(view) => self.judge(at, |ledger, truth| ledger.shows(truth, writes_in(&view))),
             Event::Members { index, membership } => self.members_changed(at, index, &membership)?,
             Event::SnapshotEnded { sender, ok } => {
                 let to = running.local.member_id;

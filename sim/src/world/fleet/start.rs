@@ -3,7 +3,7 @@
 use std::io::Cursor;
 use std::sync::Arc;
 
-use lockstep_core::member::boot::{self, WAL_DIR};
+use lockstep_core::member::boot;
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::border::{Border, Claim};
 use lockstep_core::member::membership::guard::{ForeignCluster, Guard, Local, judge, took_part};
@@ -93,7 +93,7 @@ impl Fleet {
         if files.is_putting_aside() {
             files.finish_putting_aside().map_err(|error| error.to_string())?;
         }
-        let has_log = Wal::exists(&*files.wal_disk, WAL_DIR).unwrap_or(true);
+        let has_log = Wal::exists(&*files.wal_disk, &files.wal_dir).unwrap_or(true);
         if let Some(reason) = files.divergence().filter(|_| !self.forces(at)) {
             return Err(reason);
         }
@@ -192,7 +192,7 @@ impl Fleet {
 
     fn boot(&mut self, at: u64, entry: Option<Entry>) -> Result<(), String> {
         let (files, forces) = (self.hosts[&at].files(), self.forces(at) && entry.is_none());
-        let owner = Wal::owner(&*files.wal_disk, WAL_DIR).ok();
+        let owner = Wal::owner(&*files.wal_disk, &files.wal_dir).ok();
         let (member_id, cluster_id) = owner.as_ref().map_or((0, 0), |owner| (owner.member_id, owner.cluster_id));
         let (local, initial_members, remotes) = match entry {
             Some(Entry::Initial(local, members)) => (local, members, Vec::new()),
@@ -205,8 +205,13 @@ impl Fleet {
         }
         let mut setup = member::Setup { joins: true, nonce: Nonce(self.random.below(u64::MAX)), ..self.setup.clone() };
         (setup.raft.dice, setup.forces_new_cluster) = (Arc::new(SeededDice::new(setup.nonce.0)), forces);
-        let config =
-            boot::Config { cluster_id: local.cluster_id, initial_members, joins, ..setup.boot_config(local.member_id) };
+        let config = boot::Config {
+            cluster_id: local.cluster_id,
+            initial_members,
+            joins,
+            wal_dir: files.wal_dir.clone(),
+            ..setup.boot_config(local.member_id)
+        };
         let mut member = SimMember::new(local.member_id, setup);
         member.replace_disk(self.hosts[&at].volume.disk.clone());
         member.set_clock(self.now);
@@ -225,7 +230,7 @@ impl Fleet {
             joins,
             guard: Guard::new(local, &status, joins),
             guard_wakes: None,
-            border: Border::new(files.history()),
+            border: Border::new(files.clone()),
             helper: Helper::new(local.member_id, self.flags()),
             hearing: None,
             streams: Default::default(),

@@ -9,12 +9,13 @@ use lockstep_core::member::archive::catalog::{self, Contents, Stretch, Target};
 use lockstep_core::member::archive::format::{Snapshot, Timeline};
 use lockstep_core::member::archive::replay::Base;
 use lockstep_core::member::moments::Moment;
+use lockstep_core::member::remains::is_newer;
 use lockstep_core::member::summary::Summary;
 use lockstep_core::ports::bucket::Error;
 use lockstep_host::archive::Archive;
 use lockstep_host::text::time;
 
-use super::probe::{PAUSE, Page, hex, is_newer};
+use super::probe::{PAUSE, Page, hex};
 use crate::Failure;
 use crate::commands::archive;
 use crate::commands::snapshot::failed;

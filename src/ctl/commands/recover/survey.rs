@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
+use lockstep_core::member::remains;
 use lockstep_core::member::repair::with_doctor;
 
-use super::probe::{self, Answer, Link, Member, Page, is_newer};
+use super::probe::{self, Answer, Link, Member, Page};
 use super::refused;
 use crate::client::{Settings, block_on};
 use crate::progress::waiting;
@@ -65,7 +66,7 @@ impl Survey {
 
     /// Fails if a waiting member may have writes that the chosen log lacks. That log ends at `last`.
     pub(super) fn check_waiting(&self, last: (u64, u64)) -> Result<(), Failure> {
-        let may_have_more = |one: &&Waiter| !one.is_given_up && (one.last.1 == 0 || is_newer(one.last, last));
+        let may_have_more = |one: &&Waiter| !one.is_given_up && remains::may_have_more(one.last, last);
         let Some(Waiter { name, found, .. }) = self.waiting.iter().find(may_have_more) else { return Ok(()) };
         Err(refused(format!(
             "{name} may have acknowledged writes that the new cluster would lack ({found}). Nothing was changed. To \

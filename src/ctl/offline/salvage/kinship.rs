@@ -6,7 +6,8 @@
 use lockstep_core::interop::restore::NewCluster;
 use lockstep_core::interop::store;
 use lockstep_core::member::boot;
-use lockstep_core::member::membership::history::{self, History};
+use lockstep_core::member::membership::history::History;
+use lockstep_core::member::salvage::{Kinship, kinship};
 
 use super::{Damaged, Error, State, Work};
 use crate::offline::directory::STORE;
@@ -15,9 +16,9 @@ use crate::offline::replay::Replay;
 /// Returns the copy at its position in the damaged log, and whether its identity proves the match.
 pub(super) fn place(copy: State, damaged: &Damaged, work: &mut Work<'_>) -> Result<(State, bool), Error> {
     let (own, theirs) = (damaged.history, copy.replay.applier.membership().history());
-    let is_same = own.is_named() && own == theirs;
-    // A forced cluster may have raised its revision, which no entry describes.
-    if !is_same && own.beginning() == "restored" && own.origin == history::origin_of(&copy.replay.applier.view())? {
+    let kinship = kinship(own, theirs, &copy.replay.applier.view())?;
+    let is_same = kinship == Kinship::Same;
+    if kinship == Kinship::Origin {
         return Ok((restored(copy, damaged, work)?, true));
     }
     let (name, members) = (copy.sources[0], copy.replay.applier.membership());
@@ -30,7 +31,7 @@ pub(super) fn place(copy: State, damaged: &Damaged, work: &mut Work<'_>) -> Resu
             "the {name} is of another cluster: the damaged directory knows none of its members"
         )));
     }
-    if own.differs(theirs) {
+    if kinship == Kinship::Other {
         return Err(other_history(name, &format!("it has the history {theirs}, and the directory has {own}")));
     }
     // A single member keeps its history when it raises its revision. A copy at that entry may be from before.

@@ -1,0 +1,96 @@
+//! `cluster recover` and `salvage --backup`. The core decides whether data may be dropped or combined. The steps around
+//! that are a model of `lockstepctl`'s, without archives and without raising the revision.
+
+use std::error::Error;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_core::bit_flip::Corrector;
+use lockstep_core::interop::store::{self, Everything};
+use lockstep_core::member::apply::{Applier, Input};
+use lockstep_core::member::boot::{SNAP_DIR, STORE_PATH};
+use lockstep_core::member::remains::{self, Remains};
+use lockstep_core::member::salvage::{Kinship, kinship};
+use lockstep_core::mvcc::{Backend, Options, Store};
+use lockstep_core::ports::disk::Disk;
+use lockstep_core::wal::salvage::Log;
+
+use super::Fleet;
+use super::host::{Process, home};
+use super::ledger::{Writes, writes_in};
+use crate::disk::MemDisk;
+
+impl Fleet {
+    /// The machine `at` is the endpoint. The operator reaches isolated machines, too.
+    pub(super) fn recover(&mut self, at: u64) -> Result<(), String> {
+        let membership = self.running(at).ok_or("it has not booted")?.membership();
+        let is_ours =
+            |other: &u64| !self.hosts[other].files().history().unwrap_or_default().differs(membership.history());
+        let machines = Vec::from_iter(membership.members().map(home).filter(is_ours));
+        let survivors = Vec::from_iter(machines.iter().filter_map(|other| Some((*other, self.running(*other)?))));
+        if survivors.iter().any(|(_, it)| it.status().leader != 0) || 2 * survivors.len() > membership.voters().count()
+        {
+            return Err("the quorum is not lost".to_owned());
+        }
+        let (last, best) =
+            survivors.iter().map(|(at, _)| (self.last_entry(*at), *at)).max().ok_or("it is no member")?;
+        let (former, mut waiting) = (self.hosts[&best].volume.truth.past.clone(), Writes::new());
+        for (other, host) in &self.hosts {
+            let Process::Waiting(process) = &host.process else { continue };
+            let has_data = machines.contains(other) && process.patient.kind() != "empty";
+            if has_data && remains::may_have_more(self.last_entry(*other), last) {
+                return Err(format!("machine {other} may have writes that the new cluster would lack"));
+            }
+            if membership.members().any(|member| home(member) == *other) && host.volume.truth.past == former {
+                waiting.extend(&host.volume.truth.writes);
+            }
+        }
+        self.kill(best);
+        let forces = std::mem::replace(&mut self.host(best).forces, true);
+        self.start(best);
+        self.host(best).forces = forces;
+        self.say(best, "is recovered");
+        self.judge(best, |ledger, truth| ledger.recovers(truth, &former, waiting));
+        Ok(())
+    }
+
+    /// Continues the snapshot of `from` with the log of `at`, whose store counts as destroyed. The result becomes the
+    /// snapshot of `at`, unless the command would report a loss or a doubt.
+    pub(super) fn salvage(&mut self, at: u64, from: u64) -> Result<(), Box<dyn Error>> {
+        self.kill(at);
+        let (files, (file, _)) = (self.hosts[&at].files(), self.backups.get(&from).ok_or("there is no such snapshot")?);
+        let log = Log::read(&*files.wal_disk, &files.wal_dir, &Corrector::with_budget(0), &mut |_, _| {})?;
+        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        disk.create_dir_all(SNAP_DIR)?;
+        store::load(&disk, STORE_PATH, Bytes::copy_from_slice(file), file.len() as u64, &mut Everything)?;
+        let (backup, backend) = open(disk)?;
+        let (own, theirs) = (files.history().unwrap_or_default(), backup.membership().history());
+        let (mut copy, _backend) = match kinship(own, theirs, &backup.view())? {
+            Kinship::Same => (backup, backend),
+            Kinship::Origin => open(Arc::new(self.restored(at, from)?.disk))?,
+            Kinship::Other | Kinship::Unknown => return Err("the backup may be of another history".into()),
+        };
+        let (index, term) = (copy.applied(), copy.view().term());
+        if log.is_cut || log.reach(index) < log.last_index || log.term(index).is_some_and(|own| own != term) {
+            return Err("the log does not continue the backup".into());
+        }
+        for next in index + 1..=log.last_index {
+            copy.step([Input::Entries(log.entries(next, 0)?)]);
+        }
+        let salvaged = writes_in(&copy.view());
+        self.say(at, format_args!("is salvaged with {} writes", salvaged.len()));
+        self.judge(at, |ledger, truth| ledger.salvages(truth, &salvaged));
+        Ok(self.save(at, copy.view())?)
+    }
+
+    /// Its term and index, as far as the files show them.
+    fn last_entry(&self, at: u64) -> (u64, u64) {
+        let remains = Remains::read(&self.hosts[&at].files(), |_| true);
+        (remains.last_term, remains.last_index)
+    }
+}
+
+fn open(disk: Arc<dyn Disk>) -> Result<(Applier, Backend), Box<dyn Error>> {
+    let (store, backend) = Store::open(disk, STORE_PATH, Options::default())?;
+    Ok((Applier::new(store)?, backend))
+}
