@@ -86,7 +86,15 @@ fn episodes_find_what_real_clients_have_met() {
 #[test]
 fn operators_expose_careless_automation() {
     succeeds("hunt --id histories-mixed,stranger-removes,foreign-caller-ignored,old-copy-forgotten --starts 1");
-    succeeds("hunt --id former-log-replayed,salvage-mixes-histories,waiting-counts-as-dead --starts 1");
+    let Some(sim) = Sim::find() else { return };
+    for (mutation, seed, failure) in [
+        ("former-log-replayed", 160, "a restore is undone"),
+        ("salvage-mixes-histories", 180, "a salvage hides a loss"),
+        ("waiting-counts-as-dead", 360, "an acknowledged write is lost"),
+    ] {
+        succeeds(&format!("run --seed {seed}"));
+        sim.prints(&format!("run --seed {seed} --mutation {mutation}"), |line| line.ends_with(failure));
+    }
 }
 
 #[test]
