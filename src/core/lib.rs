@@ -17,6 +17,26 @@
 //!
 //! Every module may use [`calendar`] for dates, [`base64`], [`bit_flip`], and three modules for the simulator:
 //! [`mod@mutation`], [`marks`] and `tunable`. Without the feature `simulation`, no mutation is compiled in.
+//!
+//! # Assertions
+//!
+//! A member that stops is better than one that writes wrong data, so release builds assert these invariants, too. Each
+//! check takes constant time, or shares a lookup that is done anyway.
+//!
+//! * **consensus:** terms ascend, and each has one vote; an applied entry is never overwritten; the log is released
+//!   only below the store's durable index.
+//! * **log:** records and indexes have no gaps; a write stays within its segment; a mark follows only durable data; a
+//!   released segment has no needed entry.
+//! * **revisions:** a new row has the next revision; a batch has whole transactions and all their tombstones; views
+//!   never go back; a compaction leaves later rows.
+//! * **space:** values are durable before their stubs; a value stays within its free blocks; a block is freed once,
+//!   when neither a reader nor a recovery needs it.
+//!
+//! An assertion compares only the member's own state. An invalid request, message or file causes an error instead.
+//!
+//! The store catches panics, because redb panics on some kinds of damage. A failed assertion in the store therefore
+//! becomes an error with the words `bug in Lockstep`: a commit then stops the member, and a defragmentation is
+//! abandoned.
 #![forbid(unsafe_code)]
 
 #[macro_use]

@@ -19,6 +19,13 @@
 //! ```
 //!
 //! No client can send an envelope, because an empty operation is invalid.
+//!
+//! # Entries that other releases have proposed
+//!
+//! * **An entry from an earlier release** keeps the meaning that it had in that release, also in an archive. Members
+//!   that join after the upgrade are not sent this part of the log.
+//! * **An entry from an etcd** has the meaning that etcd 3.7.5 gives it, unless a Lockstep member has announced less
+//!   than `Generation::EtcdRules`. Members announce less while the cluster contains an older etcd.
 
 use std::sync::Arc;
 

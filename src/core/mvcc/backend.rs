@@ -3,6 +3,12 @@
 //! In production, only the backend thread uses [`Backend`]; in the simulator, the event loop does. redb spawns no
 //! threads and reads no clock, and all its I/O goes through [`Blocks`], so a simulated disk can crash in the middle
 //! of a commit.
+//!
+//! The size of redb's cache is 1/32 of the store's, at least 4 and at most 16 MiB. It is set when a file is opened: at
+//! the start, after a defragmentation, or when a snapshot is received. All other pages are read from the kernel's page
+//! cache.
+//!
+//! A new store is written as `db.creating`, and renamed when it is complete and durable.
 
 use std::any::Any;
 use std::borrow::Cow;

@@ -17,6 +17,10 @@
 //! If anything fails before the rename, only the copy is abandoned, and the old file stays in use. An unreadable
 //! page in the old file is such a failure, unless its rows are [mended](super::mended). So an incomplete copy never
 //! replaces the store. After the rename, the old file stays open until its last reader is done.
+//!
+//! A step copies about 64 KiB. The copy is flushed 512 KiB at a time, because the log's next fsync has to wait for the
+//! flush. For the same reason, the copy's disk space is reserved but not zero-filled. A defragmentation fails if the
+//! disk is too full: 16 MiB are left for the log and for commits.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

@@ -3,6 +3,9 @@
 //! Each failed read calls [`Reader::suspect`]: requests, watchers, transfers, hashes, the verification,
 //! compaction and defragmentation. That reads the place again, so an error with another cause does not count. A finding
 //! ends when [`View::review_damage`] sees that its place is gone or readable, or with the file.
+//!
+//! Consensus polls the findings at each tick. A watcher that is catching up uses the key index to get past a damaged
+//! page. The text of a store error is meant for operators; `src/server/api/damage.rs` decides which clients see it.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};

@@ -55,6 +55,13 @@
 //! not overwritten with zeros first. The old records in the file cannot be mistaken for new ones: each record
 //! contains the low bits of its segment's sequence number, and its checksum covers the full sequence number, the
 //! record's offset, and the checksum of the previous record.
+//!
+//! # The order of file operations
+//!
+//! * **Starting a segment:** sync the old segment; write the new header into a spare or new file; sync it; rename it;
+//!   sync the directory; write `next` into the old segment; sync it.
+//! * **Releasing a segment:** rename it to `.spare`, or remove it; sync the directory; only then write to the file
+//!   again.
 
 mod cursor;
 mod error;

@@ -1,4 +1,8 @@
 //! Verifies a log while it is written, to find the damage for which the next boot would refuse it.
+//!
+//! The verification drops each segment from the page cache, and checks its header and its chain of records. A damaged
+//! segment is retired: the next append begins a new one. Consensus then releases its entries as soon as the durable
+//! store has a later one, and the file is removed, not recycled.
 
 use std::ops::RangeInclusive;
 

@@ -13,6 +13,9 @@
 //! Whether a write blocks on a full disk depends on the calling thread, not on the file: [`DiskSpace::insist`] sets
 //! a thread-local variable, and the real disk passes its writes through [`retried`], which reads that variable. A
 //! boot does not wait for space, so that a member that cannot start says why.
+//!
+//! Before a commit waits, it frees what space it can: it truncates the copy of a running defragmentation, and closes
+//! replaced store files that have no readers.
 
 use std::cell::RefCell;
 use std::io;

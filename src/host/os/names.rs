@@ -1,5 +1,8 @@
 //! Notices that an open file is no longer at its path: it or a directory above it was deleted, replaced, renamed or
 //! mounted over. Writes and fsyncs of such a file still succeed, but the next boot will not find them.
+//!
+//! The process's own renames are followed, and the inode of each open file is compared with the one at its path. Only a
+//! missing path or another inode, seen twice, counts as a loss.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};

@@ -11,6 +11,23 @@
 //! crashes before that, the next boot gets the entry from its log or from the leader, and applies it again. The
 //! machine returns [`Effect`]s in the order in which the caller must carry them out. For example, a view is published
 //! first, and then the answers that depend on the view are sent.
+//!
+//! # Long work
+//!
+//! The apply thread must follow the order of the log, so two kinds of long work are kept off it:
+//!
+//! * **Reading the rows of a response**, such as a txn's ranges and previous values. Apply only takes a *bookmark*,
+//!   which is a view in the middle of a revision. The member at which the client waits reads the rows from the
+//!   bookmark; other members read nothing. Compactions wait for bookmarks.
+//! * **Deleting 4,096 keys or more.** Apply only records which keys are deleted, and readers respect that record. A
+//!   sweep writes the tombstones in steps between later entries. The store commits only after the sweep has finished,
+//!   so a crash never leaves half a deletion. Watchers read the deletion's events from the history. Compactions wait
+//!   for these watchers for at most 60 s, or 5 s if their clients read nothing.
+//!
+//! The remaining work grows with the sum of operations and keys, not with their product. All compares with the same
+//! target share one pass over the keys. A deletion skips the keys that its txn has already deleted. The permission
+//! check for a lease examines one key for each permitted range. Apply pauses while 128 MiB of values that
+//! `ignore_value` has rewritten are waiting for a commit.
 
 pub mod alarm;
 pub mod command;

@@ -6,6 +6,21 @@
 //!
 //! The caller calls [`Archiver::poll`] several times in an interval and after each [`Archiver::finished`], runs the
 //! jobs, tells the log [`Archiver::needs_log_from`], and proposes [`Archiver::heartbeat`].
+//!
+//! # Failures and other writers
+//!
+//! * **A lost response is harmless.** After any error, the leader reads the archive's state again before it writes. If
+//!   the name of a part seems taken, the leader reads that part's header.
+//! * **Each process tests the bucket** before its first upload: creating `timelines/N` a second time must fail, and a
+//!   listing must begin at the requested name.
+//! * **A gap is an object.** If the entries after the archive's end have already been released, the leader records the
+//!   gap and takes a snapshot. Followers check the archive twice a minute, so that they keep the entries that they
+//!   would need as leader.
+//! * **A snapshot exists once its last object does.** Retention removes that object first, and only then the parts and
+//!   the log, so it can be interrupted at any point.
+//! * **Retention frees names that a slow writer could use again.** Such an object would lie before the oldest snapshot,
+//!   where no restore looks. After its first object, and then once a minute, a leader checks that its objects are the
+//!   end of the log.
 
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use rand_chacha::ChaCha8Rng;

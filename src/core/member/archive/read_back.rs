@@ -1,6 +1,14 @@
 //! Reads a snapshot and its log back from the bucket, a piece at a time, with the checks of a restore.
 //!
 //! A member has no private key. Of an encrypted object, it checks the checksums and the place in the chain.
+//!
+//! The leader reads each object of the newest chain, and runs all checks of a restore that need no private key. Once a
+//! minute it reads the new objects, and compares a listing with the names and sizes of the objects that it has already
+//! read. A follower reads only the end of the chain, and lists the parts.
+//!
+//! If the chain is broken or has a different `keys_id`, the leader takes a new snapshot. After damage, the metric for
+//! restorability stays 0 until that snapshot has been read back. If the new snapshot also breaks before it has been
+//! read completely, the wait for the next one doubles, from a minute up to `--archive-snapshot-interval`.
 
 use super::catalog;
 use super::format::{self, End, Snapshot, Timeline, Writer};

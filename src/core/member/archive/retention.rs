@@ -3,6 +3,11 @@
 //! Every moment within the retention stays restorable: the newest snapshot from before it is kept, with the log that
 //! continues it. So the newest snapshot never expires. Removal can be interrupted at any point, because a snapshot's
 //! name goes before anything that it needs. The caller first verifies the snapshot that stays.
+//!
+//! A snapshot's age is the sum of the intervals between the snapshots since then. An interval of more than twice
+//! `--archive-snapshot-interval` plus two minutes indicates a clock jump or an outage, and does not count. Nothing is
+//! removed until the wall clock has kept pace with the monotonic clock for ten minutes, or for the retention period if
+//! that is shorter. Clock steps below 2 s, or 1 % of the retention period, are ignored.
 
 use super::catalog::NAMES;
 use super::format::{self, Snapshot};

@@ -6,6 +6,22 @@
 //!
 //! Times are those of the leaders' clocks. Where a clock goes back, the writer records a [`ClockStep`]. Between two
 //! steps lies a *run* of ascending times, which can be bisected.
+//!
+//! # Refused times
+//!
+//! A restore refuses times that the archive cannot map to a state with certainty:
+//!
+//! * An entry from a term before `writer_term` may have been applied late, for example after a restart. Its time is
+//!   only an upper bound, so the times between the previous entry and this one are refused.
+//! * If the clock goes back by up to a second, the archive's time stands still. A larger step is recorded in a `clock`
+//!   object, and times that occurred twice are refused.
+//! * The clock may jump forward and back: entries are dated 10:00:00, then a month later, then 10:00:05. Those five
+//!   seconds are refused, and the month after them can be restored as usual. If such a jump is shorter than two
+//!   minutes, all the times that it spans are refused.
+//!
+//! Only entries show a step. The times between the last entry and a step back therefore count as their second
+//! occurrence. A snapshot stands for no time that the log objects before it have passed, and for none at all if it is
+//! dated more than a second before them.
 
 use std::ops::{Range, RangeInclusive};
 

@@ -7,6 +7,23 @@
 //! cost        what a request costs, in bytes and rows
 //! work        the rows that a request reads and writes, and the limits on them
 //! ```
+//!
+//! # Where requests take turns
+//!
+//! The key index knows the length of each value, so the cost of a request is computed without reading a row, at the
+//! revision that the request reads (`src/core/member/fair/work.rs`). A write keeps its turn and its share of the quotas
+//! until it is applied, even if its client has disconnected (`src/server/node/under_way.rs`).
+//!
+//! * **Writes** can take turns only before the log, which has a single order. A member therefore keeps only as many
+//!   writes in flight as it needs to keep disk and peers busy. Small and large writes have separate queues
+//!   (`src/core/member/fair/proposals.rs`).
+//! * **Large proposals** may fill only half of the leader's backlog (`src/core/member/raft/consensus/backlog.rs`).
+//! * **Reads** wait for a thread and for memory. Long reads have their own threads (`src/server/pool/blocking.rs`,
+//!   `src/server/api/budget.rs`).
+//! * **Unsynced watchers** advance by one step for each caller in turn. Synced watchers share no queue
+//!   (`src/core/member/watch/cursors.rs`).
+//! * **Responses on one connection** alternate between long and short ones, and the kernel holds only 256 KiB of unsent
+//!   data (`src/http2/sending.rs`).
 
 pub mod cost;
 mod gate;

@@ -5,6 +5,8 @@
 //! first, when the entries in memory exceed a limit. The limit is low for entries that all followers have. When a
 //! lagging follower needs an evicted entry, [`Log`] returns "temporarily unavailable" to raft-rs and records a
 //! [`Fetch`]. The caller of consensus then reads the entries from the write-ahead log.
+//!
+//! A server keeps up to 8 MiB of the newest entries in memory.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

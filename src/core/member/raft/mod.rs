@@ -33,6 +33,29 @@
 //! * raft-rs asks for a snapshot again with every response of a follower that needs one, even if the last transfer
 //!   has just failed. So attempts are spaced out, and a snapshot whose transfer failed is not sent again
 //!   ([`prepared`]).
+//! * An older etcd may repeat a read-index request, which has no stamp. So the leader adds a stamp for the round, and
+//!   takes it out of the answer.
+//! * The only voter fails an assertion if it campaigns before all entries are persisted. So it waits for them.
+//! * `Raft::new` panics for `applied > commit`, or a commit outside the log. So boot corrects the commit index, and
+//!   refuses a log that is too short.
+//! * A heartbeat that commits beyond the log causes a panic. The member stops with an explanation instead: its data
+//!   directory was truncated or replaced.
+//! * A late rejection makes the leader go back to entries that the follower has acknowledged. So it is dropped.
+//! * A snapshot that does not name its receiver is refused forever. So a member that was added later gets a new one.
+//! * Fetched entries go to one follower while others wait for them. So they are sent to all that wait.
+//!
+//! `tests/core/hostile_peers.rs` tests invalid and unstamped messages, and `tests/it/cluster/peer_oracle.rs` the
+//! conversion of types. These scripts of `tests/core/scripts/` show the other cases:
+//!
+//! ```text
+//! elections   election, vote_durable, install_votes
+//! requests    proposal_twice, read_index_*
+//! fsyncs      pipeline, leader_disk_slow, applied_early
+//! boot        log_too_short, log_missing, wiped
+//! appends     batch_append, rejection_late, fetch_two, release_quorum_checked
+//! membership  member_changes, leader_leaves
+//! snapshots   snapshot_again, snapshot_overtaken, join_after_snapshot
+//! ```
 
 mod changes;
 mod consensus;

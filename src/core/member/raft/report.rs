@@ -2,6 +2,18 @@
 //!
 //! The report is in three fields that Raft does not use there. An etcd, or an older Lockstep, ignores them and sends
 //! zeros. That is true of it, too, because it answers a heartbeat only after all its earlier writes.
+//!
+//! A follower reports its state in these bits of `rejectHint`:
+//!
+//! | bit | the follower |
+//! | --- | --- |
+//! | 0 | has a slow log |
+//! | 1 | is waiting for its disk |
+//! | 4 | is receiving a large message |
+//! | 5 | is not receiving a large message |
+//! | 6 | has a damaged store |
+//! | 7 | has recently failed to lead |
+//! | 8 and above | has spent this many ticks on its other work |
 
 use lockstep_proto::raftpb;
 use raft::eraftpb::Message;

@@ -9,6 +9,8 @@
 //! A stamp consists of member id, boot epoch and sequence number. The epoch is durable before the member sends its
 //! first message, so a stamp is never used again, not even after a crash. A restored cluster repeats member ids and
 //! epochs, so the sequence numbers of a process begin at its [`Nonce`](crate::member::nonce::Nonce).
+//!
+//! A leader remembers a window of 4,096 stamps for each sender.
 
 use std::collections::BTreeMap;
 

@@ -9,6 +9,18 @@
 //!
 //! Nothing here affects safety. To Raft, a detour is a network that delays and reorders. The relay sits below the guard
 //! against wiped members, and below the transport's checks: both see a relayed message like any other.
+//!
+//! # Checking a link
+//!
+//! E is the election timeout.
+//!
+//! A member checks a link when a peer has not answered for two ticks, or when its leader has been silent for that long:
+//!
+//! 1. It sends a probe on the direct link at each tick. An echo ends the check.
+//! 2. After two more ticks, it also sends probes through each other member.
+//! 3. If for two ticks echoes return only through other members, one of those members becomes the *detour*, and carries
+//!    all messages to the peer. The probes continue.
+//! 4. A direct echo ends a detour that has lasted at least E. A detour that returns no echo for four ticks is replaced.
 
 mod envelope;
 mod survey;

@@ -2,6 +2,11 @@
 //!
 //! After each burst the sender times a round trip. Bursts grow while they cause no delay. Otherwise they shrink, and
 //! the sender rests.
+//!
+//! Entries and snapshots go in bursts of at least 64 KiB, which grow while round trips stay short. If one exceeds the
+//! quickest by 20 ms and a quarter, the burst is halved, and the leader rests for three times that delay. So a member
+//! behind a narrow or erratic detour can fall behind. An entry is never split, and can delay the quorum for as long as
+//! it occupies the link.
 
 use crate::tunable::Tunable;
 

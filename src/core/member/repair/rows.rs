@@ -1,4 +1,13 @@
 //! Decides when a running member fetches rows, and when it writes them into a new file.
+//!
+//! * For a damaged packed value, the member fetches that row. A copy must match the length and the CRC-32C in the row's
+//!   stub.
+//! * For a damaged page of redb, the member fetches the rows that the key index lists between the nearest readable
+//!   rows. A copy must match the key, the revision and the value's length in the index.
+//!
+//! Copies stay in memory (`src/core/mvcc/mended.rs`), and readers get them in place of the file's rows. The member then
+//! verifies all rows, and defragments. The old file still contains the rows that compactions have deleted since the
+//! damage was found; the new file omits them. The pause between two rewrites doubles from a second to an hour.
 
 use bytes::Bytes;
 use prost::Message;

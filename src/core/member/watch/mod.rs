@@ -23,6 +23,25 @@
 //!                             ▼
 //!                         canceled, with the oldest revision that is left
 //! ```
+//!
+//! # The way of an event in a server
+//!
+//! 1. Apply publishes the changes of a transaction together with the view. Keys and values are those of the log entry,
+//!    without a copy.
+//! 2. Each client worker that has watch streams gets one message. A worker with more than 10,000 changes waiting is
+//!    skipped, and its watchers catch up from a view.
+//! 3. The worker finds the watchers of each key, and builds the events once for each group of identical watchers. If
+//!    that would take more than 100,000 matches between changes and overlapping groups, or 64 MiB of previous values,
+//!    the watchers become unsynced and are served in steps.
+//! 4. Responses wait in the stream's queue, which holds at most 1 MiB for a stream and 256 MiB for a worker. Up to four
+//!    responses of 1 MiB or more are exempt from the stream's limit, if their watchers have kept up and the other
+//!    streams hold less than 64 MiB.
+//! 5. A watcher whose stream is full becomes unsynced, and costs nothing until the queue has space. It then reads the
+//!    history from the newest view in chunks of 512 rows or 512 KiB. Watchers that need the same rows share a chunk. If
+//!    compaction overtakes a watcher, the watcher is canceled with `compact_revision`.
+//!
+//! A stream subscribes while holding the lock for publishing, and then takes a view. It skips the changes up to that
+//! view's revision, and misses none after it.
 
 mod catch_up;
 mod cursors;

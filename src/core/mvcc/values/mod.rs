@@ -5,6 +5,17 @@
 //! 1. Values are durable before the commit with their stubs begins. After a crash, redb verifies only its own pages.
 //! 2. A block is reused only when no reader can see a stub that points into it.
 //! 3. A block is also kept for one more commit, because redb returns to the commit before a damaged one.
+//!
+//! # Compression and space
+//!
+//! * **Compression.** Each row is compressed separately with zstd at level 1. Dictionaries of 32 KiB are trained on
+//!   samples of new rows, eventually once every 512 MiB, and are used if they save a tenth. If a value does not shrink
+//!   by an eighth, compression is skipped for up to 127 further values with the same key prefix.
+//! * **Blocks.** Each commit begins a new block of 4 KiB.
+//! * **Reuse.** A block is free when no view and neither of the last two commits has a stub for it. If the used blocks
+//!   are less than half full, each commit moves some values out of sparse blocks.
+//! * **Reads.** A read of only keys or sizes uses the stubs. Up to 4 MiB of frequently read rows are cached
+//!   decompressed.
 
 mod compress;
 mod dictionary;

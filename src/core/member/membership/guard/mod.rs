@@ -16,6 +16,9 @@
 //!
 //! A peer whose store lacks the earlier start cannot tell. If such peers and the wiped member are a majority, they are
 //! in the same state as the first members of a new cluster, and acknowledged writes can be lost.
+//!
+//! A member at term 1 always begins with a pre-vote. Otherwise it could raise its term alone, and look like a member
+//! with data at its next start.
 
 mod answer;
 

@@ -7,6 +7,11 @@
 //! raft-rs holds back all messages of a follower until the log has caught up, and keeps a record of each step until
 //! then. While the log is slow, what does not depend on it takes a way around that. So a slow disk costs no memory for
 //! each read, and no leader its quorum.
+//!
+//! If the backlog is full and the disk has also stalled, writes are refused.
+//!
+//! A follower with a slow log answers the newest heartbeat at each tick, once its term is durable. That answer promises
+//! nothing about entries, and the leader needs it for its quorum and for reads.
 
 use std::collections::VecDeque;
 

@@ -5,6 +5,30 @@
 //! and report a quick disk, must be a quorum without it. If all disks are slow, the leader stays.
 //!
 //! Nothing here affects safety. A transfer and a step down are always allowed, and so is a late campaign.
+//!
+//! # When a leader yields
+//!
+//! E is the election timeout. A write to the log is *slow* after 0.5 E, and any work has *stalled* after 1.5 E.
+//!
+//! * A stalled leader transfers its leadership, and steps down if the transfer takes 0.5 E. It does so only if the fit
+//!   followers form a quorum without it, because if all disks are slow, an election would only cost more fsyncs. A
+//!   follower is *fit* if it responds, its log is not slow, and its other work has taken at most a third as long as the
+//!   leader's stall.
+//! * A leader steps down if no new entry reaches a quorum for 1.5 E, although a quorum of followers is idle: they have
+//!   nothing to write, are not being sent a snapshot, and have no entry in transit. The leader's entries are then being
+//!   lost on the way. A proxy may hide that entries are in transit, so from the third consecutive time the leader waits
+//!   twice as long, and then four times as long.
+//!
+//! # Which members hold back in an election
+//!
+//! These rules keep a member from winning, only to fail again:
+//!
+//! * A member that has stepped down does not campaign for 4 E.
+//! * A member whose log has stalled does not campaign. A member whose store has stalled or is damaged campaigns 2 E
+//!   late.
+//! * A follower claims its `--leader-priority` only after 5 E without lag or slow work, and never while it is damaged
+//!   or needs a detour. After it has lost a campaign, or lost entries as the leader, it claims no priority for 60 E,
+//!   because some faults show only while a member leads.
 
 use std::fmt;
 

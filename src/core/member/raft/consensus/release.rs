@@ -1,5 +1,17 @@
 //! Releases the log: decides which entries are kept for followers, and when the snapshot for lagging followers is
 //! dropped.
+//!
+//! Beyond `--snapshot-count`, a leader keeps these entries:
+//!
+//! * For a member that answers: up to `--snapshot-catchup-entries` more, at most 256 MiB in all.
+//! * For a member that is being sent a snapshot: all entries after the snapshot.
+//! * For a member that has received a snapshot: the same, until it has installed it and caught up. That ends after five
+//!   minutes, or 30 s after its last answer.
+//! * For a member that has not answered for an election timeout: none.
+//!
+//! After a cluster downgrade, the entries from before the downgrade are released as soon as the durable store contains
+//! them. One of these entries sets the former cluster version, which would stop an older etcd. Members that need them
+//! are sent a snapshot.
 
 use raft::{ProgressState, SnapshotStatus, StateRole};
 

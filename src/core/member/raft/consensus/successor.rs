@@ -9,6 +9,24 @@
 //!
 //! Probes do not show how wide a link is. So the successor of a leader that had a direct quorum leads *on trial*: if it
 //! replicates too slowly, it hands the leadership back, and does not take it again while the link is dead.
+//!
+//! A leader with a handicap never just steps down, because it is better than none. Its successor must keep up. The
+//! pause between attempts doubles from 4 to 64 election timeouts.
+//!
+//! A leader that stops or is removed prefers followers without damage or slow work. Among the possible successors, one
+//! rule always chooses: an answer within two ticks, then the longest log, an intact store, the most direct links, the
+//! highest priority.
+//!
+//! # A leader with a detour
+//!
+//! E is the election timeout. While the leader has a detour, all members probe all their links, and report them. A
+//! successor must reach a quorum directly. A leader without such a quorum hands over after E / 2. Any other is more
+//! careful, because a transfer delays writes by three round trips:
+//!
+//! * It waits for 3 E, unless a member behind a detour lacks 1 MiB. It never yields to a lower `--leader-priority`.
+//! * The successor's round trip to a quorum may be at most twice its own, plus 10 ms.
+//! * If a successor on trial takes E to bring an entry to a quorum or to the former leader, it hands back, and is not
+//!   chosen again while the link is dead. Writes wait for some seconds then.
 
 use lockstep_proto::raftpb;
 use raft::StateRole;

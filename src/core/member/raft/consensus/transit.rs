@@ -5,6 +5,25 @@
 //! message asks here whether it is still in transit.
 //!
 //! Nothing here affects safety: a part of a message acknowledges no entry, and confirms no read.
+//!
+//! # Timeouts
+//!
+//! E is the election timeout.
+//!
+//! * A leader waits for its entries to reach a quorum while the followers report incoming data, up to 30 E.
+//! * The quorum check waits for responses that are queued after a forwarded proposal while that proposal is arriving,
+//!   up to 30 E.
+//! * A leader does not repeat the first append to a member that catches up while the member reports incoming data. It
+//!   waits for at least three ticks if the member lacks 256 KiB.
+//! * A read waits for its index until it expires. The request is repeated after 0.5 E, and the first answer counts.
+//! * A write to a peer's connection waits while the peer acknowledges bytes, and then for 5 s; 30 s for a snapshot.
+//! * A message by POST has 5 s, and 1 s for each 16 KiB.
+//!
+//! An etcd or an older release does not report incoming data, so the leader allows it 1 E for each 64 KiB that it
+//! lacks.
+//!
+//! Heartbeats do not share a stream with appends. A follower that receives no heartbeat for an election timeout
+//! campaigns, whatever else arrives.
 
 use std::collections::BTreeMap;
 

@@ -9,6 +9,21 @@
 //! arrives. All this lasts for one election time-out. After that, Raft's random timers take over.
 //!
 //! Nothing here affects safety. A member may begin, ignore or give up a pre-vote at any time.
+//!
+//! # Special cases
+//!
+//! E is the election timeout. A follower waits for one tick more than E, because its first tick of silence was partial.
+//! The leader counts as gone if all four streams have ended, and both attempts to reconnect were refused or closed. A
+//! proxy's 502 or 503 counts as a refusal; an attempt that hangs does not.
+//!
+//! * **A proxy may reset all connections.** The signal counts only if the follower's connections to a quorum of the
+//!   other voters have survived.
+//! * **A pre-vote may arrive before its receiver has noticed the failure.** The receiver keeps the request for two
+//!   ticks, and answers as soon as it notices.
+//! * **The preferred member may be unable to win, or its request may be lost.** Pre-votes are repeated at each tick.
+//!   The order of preference ends after E / 2, and Raft's random timers take over after E.
+//!
+//! A member that has stalled votes early, but does not campaign early.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
