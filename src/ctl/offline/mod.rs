@@ -19,6 +19,24 @@
 //!
 //! What the server needs, too, is in `src/host/datadir/`. The module prints nothing: callers receive progress as
 //! events.
+//!
+//! # What the commands read and write
+//!
+//! * **`lockstepctl snapshot save`** writes `NAME.part`, verifies the digest, syncs the file, renames it, and syncs the
+//!   directory. If `NAME` is a mount point, the complete file is copied into it.
+//! * **`lockstepctl snapshot restore`** builds a store with the new cluster's members, and a log that begins after the
+//!   store's consistent index. A member that joins later, or an initial member that starts empty, is therefore sent a
+//!   snapshot.
+//! * **`lockstepctl cluster restore`** does the same for every member. It reads each directory back and compares it
+//!   with the first.
+//! * **`lockstepctl salvage`** reads the store without redb, verifying each page against the checksum in its parent,
+//!   and reads the log record by record. `src/ctl/offline/salvage/` combines both with a backup and the archive, and
+//!   writes the result as a restore does.
+//! * **`lockstepctl import`** loads etcd's database like a snapshot, then applies the committed entries of etcd's log.
+//!   The keys of the v2 API come from the last `.snap` file and all later entries. The new log continues with etcd's
+//!   hard state and uncommitted entries.
+//! * **`lockstepctl export`** writes the store as an etcd database, its log position as a `.snap` file, and the entries
+//!   that are not in the store as an etcd log.
 
 mod alarms;
 pub(crate) mod archive;

@@ -14,6 +14,9 @@
 //! Before a request starts, it acquires all the memory that it needs from a pool in one step. It never waits for a
 //! pool from which it holds memory already. So requests cannot deadlock. Waiting requests take turns by caller.
 //! One that waits for longer than the request timeout is refused.
+//!
+//! Long ranges are not assembled in memory. The server selects the rows, then sends their stored bytes in chunks, as
+//! fast as the client reads. Up to 64 MiB of a response stay in memory; the rest is read again when it is due.
 
 use std::sync::Arc;
 use std::time::Duration;

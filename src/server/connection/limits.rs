@@ -1,5 +1,5 @@
 //! Limits on the memory that clients can occupy with open streams, headers, unfinished messages, unread responses
-//! and watches. `docs/reference/configuration.md` lists the limits.
+//! and watches. `docs/reference/limits.md` lists the limits.
 //!
 //! Each of these resources has a limit for one connection, and a limit for all connections together. When the total
 //! limit is reached, each connection may still use its fair share. So a client that uses much does not lock out

@@ -2,6 +2,9 @@
 //!
 //! Even a read whose result is thrown away tells a client something, by the time that it takes. So each way to a view
 //! needs a [`Clearance`], and a service gets one only from [`Node::clear`].
+//!
+//! If this member would deny a write, the write waits for a read round and is checked again, so that a permission that
+//! was just granted takes effect. Apply checks each entry once more, including the keys attached to its leases.
 
 use std::sync::Arc;
 

@@ -30,6 +30,9 @@
 //! releases      what the other members run
 //! v2            requests and watches of the v2 API
 //! ```
+//!
+//! `Node` has the member's identity, its handles, and a part for each of `ClusterState`, `Views`, `Registries`,
+//! `Space`, `Lifecycle`, `Leases`, `Fairness`, `V2` and `Programs`. Each part has private fields and its own locks.
 
 pub(crate) mod admission;
 mod attachments;

@@ -4,6 +4,15 @@
 //! Envelopes travel only in streams, and only to a peer that has sent [`X_RELAY`] when it opened its stream. So an etcd
 //! or an earlier release never gets one. A stream is dialled by its reader, so an envelope comes from the member at a
 //! peer URL, with the certificate that this takes. The queues of the streams bound the memory for them.
+//!
+//! The queue of each stream holds 4,096 messages or 8 MiB. An envelope takes one hop, and only between members that the
+//! relaying member knows. A member with `--peer-relay=false` gets none.
+//!
+//! Three requests take a detour by HTTP. The third member answers 403 unless the sender's probes take the same detour.
+//!
+//! * `POST /lockstep/relay/ID/raft/snapshot` is streamed in bursts, four transfers at a time.
+//! * `POST /lockstep/relay/ID/leases` carries lease requests, 32 at a time.
+//! * `GET /lockstep/relay/ID/members` is the question of a member without data, which asks each peer once at a time.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use lockstep_core::member::relay::{Effect, Envelope, Relay};

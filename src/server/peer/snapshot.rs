@@ -6,6 +6,31 @@
 //! progress. Otherwise a peer that hangs would delay the next snapshot. It would also let the log grow, because the
 //! entries after the snapshot are kept during a transfer. A failed transfer is not repeated here: the failure is
 //! reported to raft, which then sends a new snapshot.
+//!
+//! # The way of a snapshot
+//!
+//! 1. Raft needs a snapshot, and consensus asks apply for a view. Index, term and members are those of the view. The
+//!    view is kept while a member needs it, and for one more election timeout. After a failed transfer the view is
+//!    dropped, because a compaction may have overtaken it. The pause before the next snapshot doubles from 1 to 32
+//!    ticks.
+//! 2. The transport asks `GET /lockstep/snapshot`, and POSTs the `MsgSnap` with the view in one of two forms:
+//!    * A member that answers this request gets the rows as they are stored, in one pass (`src/core/mvcc/transfer/`).
+//!      If the transfer breaks, the receiver keeps the rows for as long as its process runs. The next transfer sends
+//!      only the rest, even if it comes from another leader.
+//!    * An etcd or an older release gets an etcd database followed by its SHA-256. This takes two passes, the first of
+//!      which computes the length. The message itself carries the members in the format of etcd's v2 store, from which
+//!      etcd 3.5 and 3.6 restore them. With an etcd 3.5, the keys of the v2 API travel in the same place, in both
+//!      directions.
+//! 3. The receiver verifies the body, and builds a store from it under a temporary name. It compares the store's index
+//!    and members with those in the message. Only then does consensus receive the message. One transfer runs at a time.
+//! 4. If raft accepts the snapshot, the log durably records that it continues after the snapshot's index. Then the new
+//!    store replaces the old one by a rename. Views of the old store stay readable, watchers catch up by revision, and
+//!    the lease table gets the difference. Until then the member votes and accepts entries, but does not campaign.
+//! 5. If raft does not need the snapshot, the file is removed.
+//!
+//! After a crash between the log record and the rename, the next boot finishes the rename; it removes any other
+//! temporary store. A peer that accepts nothing for 30 s, or does not answer for five minutes, counts as failed, and
+//! raft tries again.
 
 use std::collections::VecDeque;
 use std::future::Future;

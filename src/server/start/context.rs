@@ -1,5 +1,18 @@
 //! The state that all layers of one member share. Each layer gets the part that it needs, so the members of one
 //! process share nothing of it. The last user of a part frees it, and so ends its threads.
+//!
+//! A short call borrows its part, because all threads would otherwise contend for one reference count.
+//!
+//! * `Telemetry` owns metrics, audit log, tracer, slow requests and the heaviest callers. It is reached through `Node`,
+//!   or a constructor's argument.
+//! * `Limits` owns the streams and memory of all client connections. It is reached through the `App` of a port, and the
+//!   `Account` of a connection.
+//! * `Users` owns logins, password hashing and the log of denials. It is reached through `Node`.
+//! * `Transport` owns the memory for the request bodies of peers.
+//! * The log, its limits and the CPU profiler belong to the process, as statics in `src/server/telemetry/`.
+//!
+//! The member of `lockstepd` and the proxies keep their metrics and tracer in `src/server/telemetry/process.rs`, where
+//! released functions without a context find them. Embedded members record nothing there.
 
 use std::sync::Arc;
 

@@ -3,6 +3,13 @@
 //! An embedded member handles no signals, reads no `ETCD_*` variables, and never ends the process. It logs through
 //! `tracing`, if the program has a subscriber. It raises the soft limit of open files. Each member has its own
 //! metrics, status page, limits for clients, audit log and traces, and frees them when it stops.
+//!
+//! A fatal error ends only its member, unless the program is built with `panic = "abort"`. Stopping a member ends its
+//! threads, except for one that is blocked on its audit file. After a restart, the metrics begin at zero. Give each
+//! member its own `audit-log` file.
+//!
+//! The members share what belongs to the process: the log, the limit of open files, and the metrics `process_*` and
+//! `os_fd_*`. Flags for the log, and `enable-pprof`, `memory-mlock`, `proxy` and `config-file` are refused.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -5,6 +5,27 @@
 //! A thread takes everything that is in its [`queue`] at once. So if one step is slow, the next batch is larger. The
 //! queues have no limit of their own: consensus bounds what is on its way to the disk. A step of consensus is short, so
 //! the thread that has its input usually does it; see [`consensus`].
+//!
+//! # All threads of a server
+//!
+//! * `consensus`. State: raft, the log's cache, read rounds, behind a lock. Input: ticks, and inputs whose step no
+//!   other thread runs.
+//! * `log`. State: the write-ahead log. Input: entries to persist, reads of old entries.
+//! * `spares`. State: nothing; prepares the next segment of the log. Input: requests for a segment.
+//! * `apply`. State: the store, membership. Input: committed entries, steps of compactions and sweeps.
+//! * `backend`. State: redb's writer. Input: sealed batches, one at a time; between them steps of a defragmentation.
+//! * `leases`. State: the leader's lease clock. Input: expiries, confirmations of leadership.
+//! * `timers`. State: nothing; ends expired requests, and wakes the threads that have a deadline. Input: the clock, ten
+//!   times a second.
+//! * `serve-N`. State: client connections, each on one single-threaded runtime for its lifetime. Input: sockets,
+//!   replies in batches.
+//! * `traces`. State: the connection to the trace collector; exists only with `--enable-distributed-tracing`. Input:
+//!   finished spans.
+//! * `audit`. State: the file of `--audit-log`. Input: lines.
+//! * `archive-…`. It exists only with `--archive-url`. State: the archiver, a lane for the log and one for snapshots,
+//!   and the connections to the bucket. Input: a timer, finished jobs.
+//! * main runtime. State: listeners, connections of peers, background tasks. Input: sockets; timers, which share a beat
+//!   of 500 ms.
 
 mod apply;
 mod backend;

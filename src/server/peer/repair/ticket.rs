@@ -2,6 +2,10 @@
 //!
 //! IDs are public, and a certificate may be a client's. So each request carries a random ticket, and the helper shows
 //! it at the peer URLs of the supposed sender. Only the sender knows the ticket, and answers where it has sent it.
+//!
+//! A ticket has 128 bits, and is valid until the answer begins. For rows and stores, the helper takes the sender's URLs
+//! from the membership, and the sender's answer must be a listed URL of the helper. So the receiver of a request cannot
+//! pass it on. An applicant of 0.4.0 knows no tickets, and its nonce suffices.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
