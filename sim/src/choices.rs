@@ -10,6 +10,27 @@
 //! replay takes these choices from the record. So the record is still a valid run after lines were removed from it:
 //! the choices of these lines take their defaults. The default of an election timeout is no constant: see
 //! [`ElectionDice`].
+//!
+//! # The lines of exceptions
+//!
+//! * `message 1->2 #17 late 3ms`, `… lost`, `… again 30ms`: this message is late, lost, or repeated after the given
+//!   time.
+//! * `fsync 2 #4 late 20ms`: this fsync of the log takes longer.
+//! * `consensus 2 #4 late 2ms` (`log`, `apply`, `backend`, `compaction`, `watch`, `lease`): this step of a stage begins
+//!   later.
+//! * `install 3 #1 late 2s`: installing the first snapshot that member 3 receives takes longer.
+//! * `apply 3 #9 leaves 2`, `watch 3 #9 leaves 2`: the stage processes all inputs but two.
+//! * `stream 4 #9 late 3ms`: this response on the fourth watch stream arrives later, and so do the responses after it.
+//! * `forward #9 late 3ms`: this lease request between members, or its answer, takes longer. Transfers of snapshots and
+//!   late ends of connections are counted with them.
+//! * `call #9 late 3ms`: the response to the ninth request of all `Lock` and `Campaign` calls reaches its call later.
+//! * `request #9 fails`, `request #9 lost`: the ninth request to the bucket returns an error: without its effect, or
+//!   with it.
+//! * `look #2 late 3ms`: operation 2 reads its view later.
+//! * `tick 2 #1 late 30ms`: the first tick after a start comes later.
+//! * `election 2 #1 waits 3`: the first election timeout of this member is three ticks above the minimum. A member
+//!   draws one at its start, and one for each term and role.
+//! * `kept 2 #1 2 1`: answer to the second question about the unsynced data of member 2's first crash; 0 is "lost".
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -47,6 +47,7 @@ macro_rules! knobs {
 
 // Each knob with its plain value. `Knobs::plain` sets the number of members and the lengths of the phases.
 knobs! {
+    /// The number of initial members.
     members = 0,
     /// The number of additional machines with empty disks, for members that are added during the run.
     spares = 0,
@@ -57,11 +58,13 @@ knobs! {
     restored_without = 0,
     /// The number of clients that outlive the restore. Each holds a lease that was granted after the snapshot.
     former_clients = 0,
+    /// The number of clients.
     clients = 4,
     /// The length of the safety phase, in which clients run and faults are injected. The liveness phase follows.
     safety_ms = 0,
     /// The length of the liveness phase, in which some members stay down or cut off, and the others, called the
     /// core, are healthy and must make progress.
+    /// With 0, this phase is left out.
     core_ms = 0,
     /// The length of the final phase, in which all members are healthy. At its end they must have the same state.
     rest_ms = 0,
@@ -70,11 +73,13 @@ knobs! {
     heartbeat_ms = 100,
     /// `--election-timeout`
     election_ms = 1_000,
-    /// `--pre-vote`
+    /// `--pre-vote`.
+    /// It is 0 in a tenth of the long runs. No other setting of Raft is drawn.
     pre_vote = 1,
     /// If this is not 0, a leader without a quorum steps down. Real servers have no flag for it.
     check_quorum = 1,
     /// `--early-election`. This knob and the next two are on in a server, but off in a scenario that does not set them.
+    /// Each is 1 in 85 % of the long runs.
     early_election = 0,
     /// `--propose-again`
     propose_again = 0,
@@ -83,6 +88,7 @@ knobs! {
     /// If this is not 0, this member has none of the three, like an earlier release.
     plain_member = 0,
     /// `--auto-repair`. It is on in a server, but off in a scenario that does not set it.
+    /// A third of the long runs have this knob or the next, and mostly faults of disks.
     auto_repair = 0,
     /// `--auto-rejoin`. Each member that rejoins takes the ID of one of the `spares`.
     auto_rejoin = 0,
@@ -91,31 +97,48 @@ knobs! {
     delay_us = 1_000,
     /// This many in a thousand messages are delayed further, by up to `late_most_us`.
     late_permille = 0,
+    /// The longest further delay of a message.
     late_most_us = 0,
+    /// The usual time of an fsync of the log.
     fsync_us = 500,
+    /// This many in a thousand fsyncs of the log take longer.
     slow_fsync_permille = 0,
+    /// The longest further time of such an fsync.
     slow_fsync_most_us = 0,
     /// The time from the arrival of new work at a stage of a member, such as consensus or apply, until the stage
     /// starts with this work.
     stage_us = 50,
+    /// This many in a thousand steps of a stage begin later.
     late_stage_permille = 0,
+    /// The longest further delay of such a step.
     late_stage_most_us = 0,
     /// The longest time that installing a received snapshot may take. The actual time is drawn for each snapshot.
     /// With 0, installing takes no time.
+    /// The same holds in the rest phase.
     install_most_ms = 0,
+    /// `--backend-batch-interval`; 0: as in the server.
     store_commit_ms = 300,
 
+    /// The size of the log's segments.
     segment_bytes = 16_384,
+    /// The size of the log entries that stay in memory.
     log_cache_bytes = 1 << 20,
+    /// Log entries to keep although the store already contains them.
     log_slack_entries = 1_000,
+    /// Further entries to keep for members that answer.
     log_catch_up_entries = 5_000,
+    /// The size of redb's cache.
     store_cache_bytes = 1 << 20,
     /// How many bytes of entries may wait for the store; 0: as many as in the server.
+    /// Swarms also draw 1 and 16 KiB.
     backlog_bytes = 0,
     /// The `--leader-priority` of each member as one decimal digit. The last digit is that of member 1.
+    /// So `120` prefers member 2, then member 3. It is drawn in a quarter of the long runs.
     priorities = 0,
 
+    /// The longest pause between two operations of a client.
     think_most_ms = 100,
+    /// The time for which a client waits for an answer.
     request_timeout_ms = 2_000,
     /// How often a client repeats a failed request before it gives up.
     retries = 3,
@@ -138,6 +161,7 @@ knobs! {
     lease_checkpoint_ms = 300_000,
 
     /// The backend quota of the members; 0: unlimited.
+    /// It holds until the liveness phase.
     quota_bytes = 0,
     /// If this is not 0, the leader compacts and disarms after a space alarm, and the operator does not.
     quota_auto_heal = 0,
@@ -149,6 +173,7 @@ knobs! {
     corrupt_check_ms = 0,
 
     /// `--archive-interval`; 0: there is no archive.
+    /// Half of the long runs have one.
     archive_ms = 0,
     /// `--archive-snapshot-interval`
     archive_snapshot_ms = 10_000,
@@ -162,6 +187,7 @@ knobs! {
     archive_harm = 0,
 
     /// Clients make their values longer by up to this many bytes. The store packs large ones.
+    /// Swarms also draw 600 to 3,000.
     padding_bytes = 0,
 
     /// The least size of the gates before consensus; 0: as in the server.
@@ -171,6 +197,7 @@ knobs! {
     /// A neighbour sends so many writes at once, again and again.
     flood_writes = 0,
     /// If this is not 0, the neighbour is a tenant with this `--max-keys`.
+    /// The workload `api` then always has tenants.
     tenant_keys = 0,
     /// The neighbour gives up at once on so many writes of each round.
     flood_gives_up = 0,
@@ -184,10 +211,12 @@ knobs! {
     users = 0,
 
     /// If this is not 0, clients also use the v2 API.
+    /// The quota is then twice as large.
     v2 = 0,
 
     /// If this is not 0, members publish their attributes at each start, and run the guard against a wiped member.
     /// `strict_reconfig` implies this, and so does a `wipe` in a scenario.
+    /// Every run from a seed has it.
     publish = 0,
     /// If this is not 0, a member checks a membership change before it proposes it, as with `--strict-reconfig-check`.
     /// Otherwise it proposes every change, even the promotion of a learner that has not caught up.
@@ -196,21 +225,28 @@ knobs! {
     /// The average time between two faults; 0: there are no faults.
     fault_every_ms = 0,
     /// The longest duration of a fault.
+    /// `stall`, `slow-disks` and `drop-large` can last longer.
     fault_most_ms = 5_000,
 
     /// This many in a thousand marks set off a fault.
+    /// Fewer do if faults are more than a second apart.
     trap_permille = 0,
     /// From each of these times on, a run from a seed draws other faults; 0: never. `swarm --vary` sets them.
     fork1_us = 0,
+    /// See `fork1_us`.
     fork2_us = 0,
+    /// See `fork1_us`.
     fork3_us = 0,
     /// Draws which steps and buffers of the members are small; 0: all are as in the server.
     sizes_seed = 0,
     /// The longest time that the transfer of a snapshot may take. With 0, a snapshot is a message like any other.
+    /// This applies in the safety phase. The sender reads its store at the end.
     transfer_most_ms = 0,
     /// The longest time until a member notices that the process of a peer has ended.
+    /// This applies in the safety phase.
     hangup_most_us = 0,
     /// Draws the syncs at which a copy of a disk is audited; 0: there are no audits, not even at the end.
+    /// The checker `read-index` is then off, too.
     audit_seed = 0,
     /// In the safety phase, compactions and defragmentations pause so much longer between two steps.
     background_pause_us = 0,
@@ -223,6 +259,7 @@ knobs! {
     /// `duplicate` and `reorder` affect.
     replay_seed = PLAIN_REPLAY_SEED,
     /// If this is not 0, a replay ignores its exceptions and `replay_seed`, and draws all choices from this seed.
+    /// `replay --seed` sets it. The load is drawn from it, too.
     draw_seed = 0,
     /// If this is not 0, only the checkers that the run's mutation names take part. `lockstep-sim mutants` sets it:
     /// otherwise another checker could object to the same bug earlier, and the named ones would never be tested.

@@ -25,6 +25,18 @@
 //! Architecture invariant: the same seed or scenario always gives the same run. So simulated code uses no thread,
 //! no clock, no socket, no file and no source of randomness except the seed. Only `runner` and `program`, which are
 //! outside of the simulation, may use them.
+//!
+//! # Determinism
+//!
+//! * Random numbers come from one ChaCha8 stream for each purpose (settings, schedule, network, disk, elections,
+//!   faults, clients), all from the seed.
+//! * A member has no access to time, files, threads, sockets or other random numbers. `sim/clippy.toml` and
+//!   `tests/tidy.rs` enforce that in the source.
+//! * Dependencies could still break determinism, so the simulator runs inside madsim, which replaces the C library's
+//!   clock and random bytes for the thread and refuses new threads.
+//! * `lockstep-sim check` runs each seed twice in its process, in another process, and without madsim, and reports the
+//!   first event that differs.
+//! * The trace hash is the SHA-256 of the trace.
 
 #[doc(hidden)]
 pub mod bucket;

@@ -5,6 +5,22 @@
 //! a mark, the simulation no longer tests that situation, and the command fails. The marks in [`OTHERS`] are
 //! counted and shown, but may stay at zero: they need a workload, a size or a coincidence that random runs do not
 //! produce reliably. `tests/tidy.rs` checks that the two lists contain exactly the marks of the source.
+//!
+//! Marks steer the search in three ways:
+//!
+//! * **Traps.** In each run, a few randomly chosen marks trigger a crash, an election, a compaction or one failed
+//!   request, usually at the member that hit the mark. The record lists such a fault with its time, so the run can be
+//!   replayed and shrunk.
+//! * **Variations.** `lockstep-sim swarm --seeds 1..500 --vary 200` notes which mark follows which at a member within
+//!   500 ms. It then repeats runs up to their rarest pair of marks, and continues them with different faults. A
+//!   variation is a seed with knobs, and a failure prints that command.
+//! * **Coverage.** A simulator that never reaches a situation does not test it. `lockstep-sim coverage --seeds 1..1000`
+//!   counts the marks, and fails when a required one occurs in fewer than five seeds. `make soak` uses
+//!   `swarm --all-marks`, which fails for any mark that is neither reached nor listed with its reason in
+//!   `sim/src/program/unreached.rs`. Marks that begin with `judged:` count the judgements of rules that are not always
+//!   in force. In the plain search, `coverage` fails if one occurs in less than one seed of 200, or if no bound of
+//!   liveness is in force for half of the time with faults. While a required mark is missing, it plays the seeds as
+//!   long runs, too.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,8 @@
 //! Copies a commit, draws the sample, and builds the simulator of that commit with the sample's mutants.
+//!
+//! A sample consists of the mutants with the lowest hashes of `--sample`, file, function and change, so it is nearly
+//! the same at two commits. All its mutants are compiled into one copy of the commit, each with its own switch. A
+//! mutant that does not compile is replaced by the next in line.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,32 @@
-//! `make blind`: measures how many mechanical mutants of the core the plain swarm finds. `docs/internals/blind.md`
-//! describes the method. This program knows the simulator only by its command line, so it works on other commits, too.
+//! `make blind`: measures how many mechanical mutants of the core the plain swarm finds. This program knows the
+//! simulator only by its command line, so it works on other commits, too.
+//!
+//! ```text
+//! make blind                                    # HEAD; changes that are not committed are left out
+//! make blind ARGS="--sample 2 --commit HEAD~9"  # other mutants, another commit
+//! make blind ARGS="--seeds 12"                  # a first look; a later call continues from there
+//! ```
+//!
+//! The command prints the surviving mutants and the counts. An interrupted measurement resumes with the same command.
+//! Each commit and sample has a folder in `target/blind/`, whose `report.md` also has the seed and the checker of each
+//! mutant that was found.
+//!
+//! A survivor has one of these results:
+//!
+//! * **never reached:** no seed ran the code, so a workload or a fault is missing.
+//! * **reached, never differs:** the wrong code always gave the correct value, so a state is missing, or the mutant is
+//!   equivalent.
+//! * **differs in N seeds:** a value was wrong, or a dropped statement would have run. So a checker is missing, or no
+//!   harm followed.
+//! * **changes traces:** members or clients behaved differently, and no checker objected.
+//! * **in N failed groups:** the mutant was active in runs that failed, but no single mutant reproduced the failure.
+//!
+//! To repeat a run, set `LOCKSTEP_BLIND` to a `0` for each mutant, with a `1` at the position that the report gives,
+//! counted from 0. For mutant 7 of 100, in the sample's folder:
+//!
+//! ```text
+//! LOCKSTEP_BLIND=$(printf '%07d1%092d' 0 0) ./lockstep-sim run --seed 11
+//! ```
 
 mod copy;
 mod mutants;

@@ -1,4 +1,18 @@
 //! Lists the mutants of a source file. The arguments of macros are not parsed, and so have none.
+//!
+//! | code | becomes |
+//! | --- | --- |
+//! | `<`, `<=`, `>`, `>=` | the same comparison with the other boundary |
+//! | `==`, `!=`, `!a`, `true`, `false` | its negation |
+//! | `a + 1`, `a - 1` | `a` |
+//! | any other `+`, `-`, `*`, `/` | `-`, `+`, `+`, `*` |
+//! | `a.min(b)`, `a.max(b)` | the other of the two, or `a` |
+//! | the condition of an `if` or of a match arm | always true, or always false |
+//! | an operand of `&&` or `\|\|` | ignored, though still evaluated |
+//! | a call or an assignment as a statement | dropped |
+//!
+//! Constants, arguments of macros, marks, assertions and deliberate bugs get no mutants. `sim/blind/src/scope.rs` lists
+//! the files that the simulator is not meant to run, with the reasons. Code that no seed happens to reach stays in.
 
 use std::ops::{Range, RangeInclusive};
 

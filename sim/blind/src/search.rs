@@ -1,7 +1,25 @@
-//! Decides which mutants are on in which run. `docs/internals/blind.md` explains the method.
+//! Decides which mutants are on in which run.
 //!
 //! A mutant is found only if a seed fails with that mutant alone, and passes with none. All else here saves runs, and
 //! can only lower the figure.
+//!
+//! A run fails if a checker objects, if it crashes or exceeds 4 GiB, or if it takes more than about ten times the CPU
+//! time of its seed. The verdict `unknown` does not count.
+//!
+//! Running each survivor alone with each seed would take hours, so mutants share runs:
+//!
+//! 1. A switch that is off still reports whether its value would differ. So one run shows which mutants can matter in a
+//!    seed.
+//! 2. A mutant runs alone in the first four seeds in which it differs. It continues to run alone if it differs in no
+//!    more than about one seed of 16.
+//! 3. The others run in two groups: those that have changed a trace, and those that have not. A mutant that switches a
+//!    feature off hides others, so each mutant of the first group is left out of half of the seeds, and each of the
+//!    second group out of a quarter.
+//! 4. If a group fails, the mutant that began to differ last runs alone. If that run passes, the group is bisected.
+//! 5. If no single mutant reproduces the failure, the likeliest suspect runs alone in twelve more seeds.
+//!
+//! **The figure is therefore a lower bound.** It most easily misses a mutant that changes most traces and fails in few
+//! seeds. `--alone 300` uses no groups, and gives the exact count.
 
 use crate::Result;
 use crate::mutants::hash;

@@ -5,6 +5,8 @@
 //! * **A wiped member** hears no raft message, however often it is started. The exception is that of the fault model:
 //!   the first message is from a peer that has answered this process, and does not know of its first start. An election
 //!   alone opens no guard.
+//!
+//! Members of one history must accept each other.
 
 use std::collections::BTreeSet;
 

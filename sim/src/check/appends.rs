@@ -7,6 +7,8 @@
 //! members has booted, and after a term has begun. All other rejections are the leader's fault. Rejections at the
 //! same instant count once, and a few rejections are allowed, because a member that was paused rejects outdated
 //! appends.
+//!
+//! The checker is off in runs with `backlog_bytes`.
 
 use std::collections::BTreeMap;
 

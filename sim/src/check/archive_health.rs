@@ -8,6 +8,8 @@
 //! * **Retention** removes a snapshot only if a later one is old enough by a correct clock, and was then intact.
 //!
 //! What restores is decided by a plain model of the intact objects.
+//!
+//! A wrong lag, or a metric that advances after the chain could not be read, fails an assertion.
 
 use std::collections::BTreeMap;
 

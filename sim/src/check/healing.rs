@@ -9,6 +9,9 @@
 //!   fault model: it has never published its attributes.
 //! * Only a member that has lost its files is removed for an applicant.
 //! * A member with a fetched store has at least the term of the peer that gave it, and no conflicting log.
+//!
+//! Each repair is the cheapest that suffices, and keeps the damaged files. A damaged leader with healthy peers hands
+//! over within an election timeout. A member that rejoins keeps its role.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,7 +5,7 @@
 //! * **`--quota-auto-heal`** compacts half of the history from 80 % of the quota on, again when a quarter of the rest
 //!   is gone, and all only under the alarm. It then disarms below 90 %, and leaves no alarm alone that it could heal.
 //! * **A healthy member commits its store** within `--backend-batch-interval` of a change, by default within 5 s.
-//! * **A defragmentation fails** only on a faulty disk, and never because of an assertion.
+//! * **A defragmentation fails** only on a faulty disk, and never because of an assertion. It waits for its turn.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -51,6 +51,12 @@
 //! Several checkers share these modules: [`expected_log`] (the entries that a member's log must contain),
 //! [`alarms`] (the raised `NOSPACE` alarms, which decide what apply refuses), [`users`] (who may do what), [`writes`]
 //! (what an answer says about keys), [`digest`] (a fast hash of rows and entries), [`voters`] (the newest membership).
+//!
+//! # Adding a checker
+//!
+//! A checker is a file in `sim/src/check/` with an `impl Checker`. Its `see` receives every event, and reports a
+//! violation as a short constant text and an explanation. If the explanation ends with `; operations: 3 2`, pictures
+//! mark these operations. Register the checker in `all()` in `sim/src/check/mod.rs`.
 
 use std::fmt;
 use std::sync::Arc;

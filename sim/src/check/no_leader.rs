@@ -7,6 +7,8 @@
 //!   by 5 E keeps no watch.
 //!
 //! Members count ticks, so a time in which one is paused or has a wrong clock is not judged.
+//!
+//! The checker is off if members differ in `election_ms`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -38,6 +38,11 @@
 //! The disk is deterministic: it draws nothing at random, and does not depend on memory addresses or hash order.
 //! The same calls and decisions always give the same contents. Writes are cheap, because they copy only their own
 //! bytes; a crash copies all files.
+//!
+//! `tests/it/storage/disk_contract.rs` runs the same contract against this disk and the real one.
+//!
+//! A running member seldom reads its files again. To expose damage, the simulator crashes the affected member after up
+//! to half of the corruptions and read errors. Half of the flipped bits of a log are in its last used sectors.
 
 mod dir;
 mod faults;

@@ -8,6 +8,13 @@
 //! A fault either takes effect at one moment, or lasts for some time ([`Fault::lasts_us`]) and is then undone by
 //! [`Fault::end`]. The fault budget ([`budget`]) refuses drawn faults that no cluster could survive. The report of
 //! the run lists the refused faults.
+//!
+//! # Adding a fault
+//!
+//! A fault is a file in `sim/src/fault/`; use `sim/src/fault/pause.rs` as the template. Describe the fault's model in
+//! the head comment. Let `draw` and `parse` call one function that makes a `BuiltIn` from the parameters: its effect,
+//! and its scenario line. Draw random numbers only in `draw`, so that the line can be replayed. Register the fault in
+//! `KINDS` in `sim/src/fault/mod.rs`, and also in `sim/src/fault/budget.rs` if it damages disks.
 
 use std::collections::BTreeMap;
 use std::fmt;

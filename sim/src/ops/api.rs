@@ -12,7 +12,28 @@
 //! call get a chunked token 5 within 20ms
 //! ```
 //!
-//! `docs/internals/simulator-reference.md` lists all words.
+//! Each call has these optional words, which must keep their order. `""` is an empty key or value, and `\0` the byte 0.
+//!
+//! * `get a`: `to f`, `rev 7`, `limit 2`, `sort mod` (or `key`, `version`, `create`, `value`), `ascend` or `descend`,
+//!   `keys-only`, `count-only`, `min-mod 3`, `max-mod 9`, `min-create 3`, `max-create 9`, `serializable`.
+//! * `put k v`: `lease 7`, `prev`, `keep-value`, `keep-lease`.
+//! * `delete a`: `to f`, `prev`.
+//! * `txn … end`: `if` with compares, `then` and `else` with gets, puts, deletes and txns; `and` joins them. A compare
+//!   is `version`, `create`, `mod`, `value` or `lease`, a key or range, one of `=` `!=` `<` `>`, and an operand.
+//! * `compact 7`: `physical`.
+//! * `alarm raise 77`, `alarm disarm 77`, `alarm list`: none; the alarm is `NOSPACE` of member 77.
+//! * `tenant add shop`, `tenant set shop`, `tenant delete shop`: `prefix a/ and b/`, `user ann and bob`, `max-keys 3`,
+//!   `max-bytes 500`, `read-rate 5`, `write-rate 2`, `weight 3`.
+//! * `add-user ann`, `passwd ann`, `delete-user ann`, `delete-role r0`, and the other changes of users: none; such a
+//!   user has a password.
+//! * `login ann 5`: none; the token is named 5.
+//!
+//! Any call can end with these words, in this order:
+//!
+//! * `chunked`: the rows are selected at once and read later, as those of a long answer are.
+//! * `token 5`, `as root`, `anonymous`: a token, the name in a certificate, or neither. The default is a certificate of
+//!   the client's user.
+//! * `within 20ms`: the client gives up after this time.
 
 use std::cmp::Ordering;
 use std::fmt;

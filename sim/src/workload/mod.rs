@@ -5,6 +5,26 @@
 //! Each workload has its own keys, with a prefix of their own. Most bugs show in a read that follows a write by
 //! another client at another member. So reads prefer the keys that changed last ([`Recent`]). Unanswered writes
 //! make the search for a linearization expensive. So a key with many of them is replaced by a new key ([`Keys`]).
+//!
+//! # Adding a workload
+//!
+//! A workload is a file in `sim/src/workload/` with an `impl Work`: `next` draws an operation, and `learn` receives its
+//! outcome. A new operation is a variant of `Operation` in `sim/src/history.rs`, with its request in
+//! `sim/src/requests.rs`. Register the workload in `KINDS` in `sim/src/workload/mod.rs`.
+//!
+//! # Beside the clients
+//!
+//! Two simulated operators work beside the clients, each in three long runs out of five:
+//!
+//! * **Space:** the stores have a quota. The operator answers a lasting alarm as the manual says: compact, defragment,
+//!   disarm. There is no quota in the liveness phase.
+//! * **Membership:** members are added, promoted, removed, updated and replaced all the time. A lost or removed machine
+//!   never returns under its number. Faults and changes are limited so that every set of voters that some member may
+//!   still use keeps a healthy majority. Two in five of these runs have `strict_reconfig`.
+//!
+//! In three of ten long runs the members also run their background jobs (`src/core/member/jobs/`): the leader heals the
+//! quota in place of the operator, compacts automatically, and compares hashes. A member whose disk is faulty returns
+//! no hash.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

@@ -1,9 +1,17 @@
 //! Audits find what a member gets wrong long before a client or a crash would show it.
 //!
-//! * **Power cuts.** A member starts from copies of its disk that were taken inside of syncs. It can read all its data,
-//!   and finishes its compaction.
-//! * **Received stores** have no row that their sender had compacted.
-//! * **At the end,** a member has left nothing unfinished, and has in memory what a start derives from its disk.
+//! Some bugs show only after a crash at one exact point, and others, such as leaks, never show in responses. Runs from
+//! a seed therefore audit the members whose disks have no fault. A failed audit is reported as `process`.
+//!
+//! * **At a sample of the syncs,** weighted towards rare sequences, a copy of the disk loses power during the sync.
+//!   Usually it loses only one write in each file. A member must be able to start from that copy, read all its data,
+//!   and finish its compaction.
+//! * **When a snapshot is installed,** the store must have no row that the sender had compacted.
+//! * **At the end, after at least 10 s of rest,** no snapshot, temporary store or compacted row may be left. A start
+//!   from a copy of the disk must give the same hash, sizes, members, alarms, users, tenants and keys of leases.
+//!
+//! After a commit has failed on a faulty disk, or met a damaged page, compacted rows may stay. That member's rows are
+//! then not counted, and only its revisions, members, alarms and users are compared with its copy.
 
 use lockstep_core::marks;
 use lockstep_core::mvcc::View;

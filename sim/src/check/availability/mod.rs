@@ -10,6 +10,47 @@
 //! ```
 //!
 //! The bounds are those of `docs/internals/fault-model.md`. Each judgement is counted as a mark.
+//!
+//! A *healthy majority* is a majority of the voters that run with sound disks and clocks, and whose links to each other
+//! have no fault, or are cut and bridged by a member that relays. A link of at least 8 Mbit/s has no fault while its
+//! own messages wait at most 100 ms. The other members may be in any state. The list has each objection with its bound.
+//! E is the election timeout, and each bound grows by eight messages with their fsyncs.
+//!
+//! * `writes are not answered`, `reads …`, `keep-alives …`: under a working leader, each request takes at most two
+//!   ticks. That includes the requests of a lost leader, unless the manual allows their loss. Otherwise, clients wait
+//!   at most 4 E for an answer.
+//! * `election is late`: a leader is replaced at once after its exit, and within 1.2 E of silence, if the others had
+//!   been in touch for E and elect early. In any other case within 4 E.
+//! * `needless elections`: a working leader stays, unless it hands over to a better member; a silent one stays for
+//!   nearly E.
+//! * `leader does not hand over`: 5 E if it needs a detour and another voter does not; 8 E for a higher priority.
+//! * `needless detour`, `needless probes`: a detour ends 2 E after its cause, and probes 5 E after the last fault.
+//! * `relay could be removed`: `--strict-reconfig-check` knows who depends on a relay.
+//! * `renewed lease is lost`: a lease lives while its client keeps sending keep-alives to these members, also when the
+//!   leader's disk stalls.
+//! * `abandoned lease does not expire`: 4 E, plus twice the sum of its TTL and E: a new leader begins the TTL anew.
+//! * `backlog grows`, `queues grow`: on any member: while its disk has work, it stops taking entries at
+//!   `backlog_bytes`, and its queues grow only with these entries.
+//!
+//! `database space exceeded` is an answer; `too many requests` and `no leader` are not. A request may take E / 2 longer
+//! if a message was lost, 400 ms longer while messages queue, and about E longer with tiny sizes or a quota.
+//!
+//! These situations are exempt:
+//!
+//! * **A member has become healthy.** This covers that member, and ends after six ticks, and when it stops gaining on
+//!   what was committed by then.
+//! * **A snapshot is sent.** This covers its receiver, and ends with the installation, or with the pause before the
+//!   next attempt.
+//! * **A link has failed or returned.** This covers that link, and ends after six ticks, or eight for one direction; E
+//!   later if a detour must be replaced.
+//! * **A detour is narrow or erratic.** This covers the member behind it, while it gains entries, and ends 3 s after
+//!   the last late message.
+//! * **A fault or an election, without a working leader.** This covers the 4 E, which begin anew, and ends after eight
+//!   elections in a row.
+//! * **A message is late, and nobody leads.** This covers that election, and ends when the message arrives.
+//! * **A limit of Raft.** This covers the members that it names, and ends with that state.
+//!
+//! Without `pre_vote` or `check_quorum`, elections need no cause, and have a bound only while all links work.
 
 mod cluster;
 mod duties;

@@ -27,6 +27,9 @@
 //!
 //! The budget of a search is a number of steps. When the budget is exhausted, the objection is `undecided`: the run
 //! has neither passed nor failed.
+//!
+//! Keys that `call` or `swap` has put are left out as well. `model`, `watches` and `locks` check the omitted keys by
+//! revision.
 
 mod explain;
 mod model;

@@ -3,6 +3,14 @@
 //!
 //! It never reads the identities that members keep. It knows the true history of each volume, its *lineage*, from what
 //! the operator did, and from whose entries the volume has taken.
+//!
+//! These are its rules, with those of `outcome.rs`:
+//!
+//! * No member follows, fetches from, or gives up its files for another history. Only a forced cluster stops others.
+//! * No last sound copy of an acknowledged write is put aside or deleted, and no member serves without such a write.
+//! * No empty member starts a cluster beside data that it could know of, or joins by mistake.
+//! * A known old copy does not vote. A rejoining voter is not ready as a learner, and its old files leave it space.
+//! * 20 s after the last act, each sound majority of one history serves, and each possible replacement is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 

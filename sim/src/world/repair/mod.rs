@@ -9,6 +9,20 @@
 //!
 //! The ID of a member is the number of its machine. So a member that rejoins gets the ID of a spare, and moves there
 //! with its files and its peer URL. Its flags name all members at the time of its start.
+//!
+//! The simulator does not undo flipped bits in these runs. It restarts the affected member so that it notices them.
+//! Crashes, pauses and cut links reach a member during its repair. A third of the repair steps that change a disk are
+//! hit by a power cut, and transfers are interrupted or corrupted. The checker `healing` verifies the outcome, and
+//! deliberate bugs test it.
+//!
+//! The episodes `repair` and `rejoin` follow plots (`sim/src/world/plot.rs`), which aim damage at leaves in use,
+//! deposed leaders, learners, and members whose peers are stale, silent, or absent for more than 30 s. A peer must
+//! supply each readable row. The pauses, the peers' refusals and repeated losses of one member are tested in
+//! `tests/core/alone/`.
+//!
+//! The simulator takes a new ID from its spares, so a learner that is damaged again before its promotion stays a
+//! learner. The episode `operators` has real IDs, restores and old copies. Only `tests/it/recovery/repair/` tests
+//! tickets.
 
 mod helper;
 mod patient;
