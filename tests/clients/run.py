@@ -11,7 +11,8 @@ Some programs run again through the proxies of lockstepd, or all of them with --
 those without a proxy, except for the differences in the table "Through a proxy" of the same page.
 
 The same must be true while members are killed behind the proxy. Some programs run in this way, or all of them with
---kill-members.
+--kill-members. Each of three members in turn gets SIGKILL and restarts. The program is paused around each kill, because
+a write that is in flight to a dying member may fail.
 
     tests/clients/run.py --server target/debug/lockstepd [--only aetcd] [--proxies] [--kill-members]
 

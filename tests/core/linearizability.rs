@@ -1,6 +1,8 @@
 //! Tests of the linearizability checker with three kinds of histories: a table of handwritten ones, random
 //! executions that are linearizable by construction, and random executions with one changed response. For the last
 //! kind, a search over all orders shows whether the checker is right.
+//!
+//! A line of a history has the times of request and response, the operation, and the response: `5 6 get k -> a`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

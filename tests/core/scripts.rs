@@ -4,6 +4,8 @@
 //! A script in `tests/core/scripts` consists of blocks: commands, `----`, and the recorded outcome up to an empty line.
 //! Each script tests one rule. Run with `RECORD=1` to record the outcomes again, and then review the difference: an
 //! outcome that was never reviewed proves nothing.
+//!
+//! `ScriptedCluster::HELP` in `sim/src/scripted_cluster.rs` lists the commands.
 
 use std::fmt::Write;
 use std::path::Path;

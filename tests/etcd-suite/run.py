@@ -4,7 +4,8 @@
     tests/etcd-suite/run.py --programs target/debug [--all] [--only TestWatch]
 
 Without --all, only the tests of SELECTION run, without automatic TLS. CANNOT_APPLY lists the
-cases that fail for a known reason. Any other failure is an error, and so is a listed case that passes.
+cases that fail for a known reason. Any other failure is an error, and so is a listed case that passes. The logs are in
+target/conformance/etcd-suite.
 
 The suite is built with Go into LOCKSTEP_ORACLES, by default ~/.cache/lockstep-oracles. Its servers always use the same
 ports, so each test runs in a Linux namespace, with a loopback interface that belongs to this test alone. Without Go or

@@ -1,5 +1,15 @@
 //! Tests of the public surface: programs, sockets, files. Each area has a folder, and `util/` has the harness. All
 //! tests are in one binary, so that only one binary has to be linked.
+//!
+//! These variables set the sizes of single tests. The second number applies with `LOCKSTEP_SOAK=1`.
+//!
+//! * `LOCKSTEP_DIFF_SEQUENCES` (20, 100): generated sequences of 200 requests.
+//! * `LOCKSTEP_V2_SEQUENCES` (20, 200): the same for the v2 API, with 40 requests each.
+//! * `LOCKSTEP_MIXED_ROUNDS` (2, 6): rounds of 240 random requests through each mixed cluster.
+//! * `LOCKSTEP_WATCH_SEEDS` (15, 200): seeds of the watch model test.
+//! * `LOCKSTEP_WATCH_SEQUENCES` (4, 20): generated watch sequences beside etcd.
+//! * `LOCKSTEP_CHAINS` (500, 4,000): generated chains of certificates.
+//! * `LOCKSTEP_KILL_ROUNDS` (5, 25): rounds of the `kill -9` test.
 
 mod api;
 mod auth;

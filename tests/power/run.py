@@ -7,8 +7,16 @@ A cut stops the member, copies the image of its file system (see disk.py), and k
 copy, so the cuts accumulate. Most cuts hit a single member; the others hit one of three around a snapshot transfer.
 The seed fixes the requests and the plan of the cuts, but not the timing.
 
-Needs root and loop devices. The mounts are in a namespace of their own and the members end with this process, so even
-SIGKILL leaves nothing mounted or attached.
+The image is copied without a sync, and again if the loop device counted a write meanwhile. Repairs from peers are off.
+Four cuts in five target writes, compactions, defragmentations and starts. After the others, the receiver of the
+snapshot restarts beside a peer that lacks the newest writes. A failure keeps the images and the logs. With
+--unsafe-no-fsync the member gets that flag, and the test passes only if it loses a write or cannot start.
+
+A cut loses the page cache, between two system calls. Torn sectors, a disk's volatile cache and the change to the log's
+next segment are left to the simulator.
+
+Needs root, loop devices and mkfs.xfs (Debian's xfsprogs), or it is skipped. The mounts are in a namespace of their own
+and the members end with this process, so even SIGKILL leaves nothing mounted or attached.
 """
 
 import argparse

@@ -1,5 +1,22 @@
 //! Components of the core run alone, on the simulator's disk and bucket. A seed draws operations, damage and crashes,
 //! and all results are compared with a plain model. A whole simulated cluster seldom reaches these states.
+//!
+//! Each component's file says what must hold.
+//!
+//! * `log` draws appends, overwrites, snapshots, releases; power cuts, failed writes and fsyncs, a full disk, damaged
+//!   segments.
+//! * `store` draws transactions, compactions, defragmentations; the same faults, broken transfers, wrong and missing
+//!   rows from a peer. It demands: reads and hashes equal the model's; a restart finds a whole commit; salvage accounts
+//!   for each row.
+//! * `fetch` draws logs that lag or diverge; a power cut while a store is fetched, or files are put aside.
+//! * `patient` draws peers with other flags, alarms and members; broken transfers.
+//! * `rounds` draws damage in a running member; peers that come and go.
+//! * `rejoin` draws repeated losses of a log; stale and silent peers; processes that stop at any step.
+//! * `relays` draws links that fail and return, in one or both directions.
+//! * `gates` draws callers with weights and costs; writes that return late or never.
+//! * `rates` draws bursts of a tenant's requests and watches.
+//! * `archive` draws elections, failed and late requests, lost and corrupt objects, clock jumps, a restored cluster. It
+//!   demands: each offered index, revision and time restores exactly; retention keeps its period; the archive recovers.
 
 #[macro_use]
 mod search;

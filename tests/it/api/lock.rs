@@ -1,5 +1,7 @@
 //! Tests of the lock and election services. The same scripts of calls run against a real etcd and against
 //! `lockstepd`, and must give equal responses, errors, keys and revisions. Some of the calls block.
+//!
+//! In a script, `A:` begins a call, `A?` says whether it still waits, `A.` waits for its answer, and `A-` disconnects.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -9,6 +9,21 @@
 //! table   figures and verdicts
 //! plot    the times without a write
 //! ```
+//!
+//! The client is etcd's Go client 3.6 with all endpoints, keep-alive pings after 10 s with a timeout of 3 s, and a
+//! limit of 5 s for a request. It sends 50 requests a second: puts of 256 bytes, and every seventh a linearizable read.
+//! At each member it opens two watches that require a leader, and keeps leases of 5 s and 8 s alive.
+//!
+//! A freeze or a cut lasts for 15 s of load, and until the last request has ended. TCP proxies cut and slow the links.
+//! In `kill` and `stop`, the contenders take turns, with 250 requests a second; in all other rows they run side by
+//! side.
+//!
+//! A watch that has not caught up 5 s after the load counts as ended. After each round, each voter's store is checked
+//! for missing puts, and for puts that were applied twice.
+//!
+//! The defaults are worse, and bold, where they exceed 1.25 times another contender's figure plus an allowance: 5
+//! requests, no watch, 1 lease, 100 ms without a write, 25 ms of lasting latency, 250 ms of highest latency. The
+//! allowance is divided by the square root of the number of rounds.
 
 mod client;
 mod plot;

@@ -1,4 +1,4 @@
-//! Reaches each limit of the table "Limits for clients" in `docs/reference/configuration.md`. These rows have their
+//! Reaches each limit of the table "Limits for clients" in `docs/reference/limits.md`. These rows have their
 //! tests elsewhere:
 //!
 //! ```text
