@@ -73,7 +73,7 @@ if systemctl --quiet is-enabled etcd; then
     systemctl start etcd
     check 'an etcd that is not enabled runs' systemctl is-active etcd
     check 'and counts, too' says 'is not enabled' dpkg --install lockstep_1.0_*.deb
-    dpkg --purge etcd-server >/dev/null
+    . ./etcd.sh
 else
     echo 'skipped the server installs beside etcd: this Debian has no etcd-server'
 fi
@@ -129,6 +129,7 @@ check 'and so do the settings' grep -q ETCD_ENABLE_PPROF /etc/lockstep/lockstepd
 
 check "the names of etcd replace Debian's etcd-client" dpkg --install lockstep-etcd_1.1_all.deb
 check 'which is gone' fails dpkg --status etcd-client
+check 'a machine without etcd gets no second service' fails systemctl cat etcd
 check 'etcdctl is a link' says lockstepctl readlink /usr/bin/etcdctl
 check 'etcdctl works' says hello etcdctl get greeting
 check "Debian's etcd-client is refused" says 'conflict' fails dpkg --install /var/cache/apt/archives/etcd-client_*.deb

@@ -4,8 +4,9 @@
 #     tests/package/run.sh [--programs DIR] [--suite SUITE] [--root DIR] [--released FILE]
 #
 # Needs root, debootstrap and systemd-nspawn. --root is a Debian that was made before, to save the time of debootstrap:
-# a copy of it is used. --released is the package `lockstep` of a release, from which an upgrade is tried. The container
-# has no network, and nothing remains of it.
+# a copy of it is used. --released is the package `lockstep` of a release, from which an upgrade is tried, also of a
+# `lockstep-etcd` beside it; by default 0.4.0, if .ci/oracles has built it. The container has no network, and nothing
+# remains of it.
 set -eu
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -34,6 +35,12 @@ for version in 1.0 1.1; do
     "$here/../../dist/debian/build" --programs "$programs" --out "$folder/packages" --version $version \
         --compression none
 done
+release=a6aaed5c oracles=${LOCKSTEP_ORACLES:-$HOME/.cache/lockstep-oracles}
+if [ -z "$released" ] && [ -d "$oracles/$release" ]; then
+    git -C "$here/../.." archive --prefix=release/ $release | tar -x -C "$folder"
+    "$folder/release/dist/debian/build" --programs "$oracles/$release" --out "$folder/release" --compression none
+    released=$(echo "$folder"/release/lockstep_*.deb)
+fi
 if [ -n "$root" ]; then
     cp -a "$root" "$folder/debian"
 else
@@ -45,8 +52,11 @@ fi
 # Debian's etcd listens on this name.
 echo '127.0.0.1 localhost' >"$folder/debian/etc/hosts"
 mv "$folder/packages" "$folder/debian/packages"
-cp "$here/checks.sh" "$folder/debian/packages"
+cp "$here/checks.sh" "$here/etcd.sh" "$folder/debian/packages"
 [ -z "$released" ] || cp "$released" "$folder/debian/packages/released.deb"
+for package in ${released:+"$(dirname "$released")"/lockstep-etcd_*.deb}; do
+    [ ! -e "$package" ] || cp "$package" "$folder/debian/packages/released-etcd.deb"
+done
 cat >"$folder/debian/etc/systemd/system/checks.service" <<END
 [Unit]
 After=etcd.service lockstepd.service
@@ -63,7 +73,7 @@ END
 systemctl --root="$folder/debian" --quiet enable checks.service
 # Without this capability of the container, nobody in it may lock memory.
 for _ in first second; do
-    timeout --kill-after=10 300 systemd-nspawn --quiet --register=no --keep-unit --private-network --boot \
+    timeout --kill-after=10 900 systemd-nspawn --quiet --register=no --keep-unit --private-network --boot \
         --capability=CAP_IPC_LOCK --directory="$folder/debian" >"$folder/log" 2>&1 </dev/null || true
 done
 cat "$folder/debian/packages/output" || stop "the container did not start: $(tail -n 5 "$folder/log")"
