@@ -8,6 +8,7 @@ use super::offline::compaction;
 use super::snapshot::{failed, path_of};
 use crate::flags::{Flag, Kind, flag};
 use crate::offline::export::{self, Request};
+use crate::offline::interrupt;
 use crate::offline::swap::Program;
 use crate::progress::Flow;
 use crate::{Context, Failure, code, emit, say_error};
@@ -22,6 +23,7 @@ pub static FLAGS: &[Flag] = &[
     flag("to-wal-dir", Kind::Text, "", "the directory of the log to make (within the data directory by default)"),
     flag("etcd-version", Kind::Text, "", "refuse if an etcd of this version could not start, for example 3.6"),
     flag("ignore-v2-keys", Kind::Bool, "false", "leave out the keys, users and roles of the v2 API"),
+    in_place::DELETE_OLD,
 ];
 pub static LONG: &str = "Keeps ids, members, revisions, leases and the raft state: start etcd with the flags that
 lockstepd had, and --data-dir={the --to-etcd directory}. The members of a cluster can be exported one at a time, while
@@ -36,6 +38,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     if !flags.args.is_empty() {
         return Err(refused("export takes no arguments: use --data-dir and --to-etcd"));
     }
+    interrupt::obey_as_process_1();
     let given = |name: &str| Some(flags.bytes(name)).filter(|dir| !dir.is_empty()).map(path_of);
     let version = flags.text("etcd-version");
     let release = Version::parse_target(&version);
@@ -57,12 +60,17 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         writing.get_or_insert_with(|| Flow::new(of)).at(bytes);
     };
     let logs = [request.wal_dir.as_deref(), request.to_wal_dir.as_deref()];
-    let place = in_place::place([&request.data_dir, &request.to], logs)?;
+    let place = in_place::place(flags, [&request.data_dir, &request.to], logs)?;
     let made = match &place {
         None => export::export(&request, &mut report),
         // The export takes the lock again.
-        Some(place) if in_place::begin(place, Program::Etcd)?.is_none() => return Ok(()),
-        Some(place) => export::in_place(place, &Request { wal_dir: place.wal_dir.clone(), ..request }, &mut report),
+        Some(place) if in_place::begin(flags, place, Program::Etcd)?.is_none() => return Ok(()),
+        Some(place) => export::in_place(
+            place,
+            &Request { wal_dir: place.wal_dir.clone(), ..request },
+            in_place::say_deleted,
+            &mut report,
+        ),
     };
     writing.into_iter().for_each(Flow::finish);
     let made = made.map_err(failed)?;
@@ -81,7 +89,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     );
     emit(text.as_bytes());
     if let Some(place) = &place {
-        in_place::name_old_files(place, Program::Lockstep);
+        in_place::finish(flags, place, Program::Lockstep)?;
     }
     // The data directory does not record the member's quota.
     if database_bytes >= NOTABLE_BYTES {

@@ -7,6 +7,7 @@ use super::snapshot::{failed, path_of};
 use super::{doctor, import_check, import_prepare, in_place};
 use crate::flags::{Flag, Kind, flag};
 use crate::offline::import::{self, Converted, Event, Request};
+use crate::offline::interrupt;
 use crate::offline::swap::Program;
 use crate::progress::Flow;
 use crate::{Context, Failure, code, emit, say_error};
@@ -17,6 +18,7 @@ pub static FLAGS: &[Flag] = &[
     flag("data-dir", Kind::Text, "", "the data directory to make"),
     flag("wal-dir", Kind::Text, "", "the directory of the log to make (within the data directory by default)"),
     flag("ignore-v2-keys", Kind::Bool, "false", "leave out the keys, users and roles of the v2 API"),
+    in_place::DELETE_OLD,
     flag("prepare", Kind::Bool, "false", "convert the data of a running etcd, to shorten the import of its directory"),
     flag("check", Kind::Bool, "false", "import nothing, and check whether the running cluster can be imported"),
 ];
@@ -46,6 +48,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     if flags.bool("prepare") {
         return import_prepare::run(context);
     }
+    interrupt::obey_as_process_1();
     let given = |name: &str| Some(flags.bytes(name)).filter(|dir| !dir.is_empty()).map(path_of);
     let request = Request {
         from: given("from-etcd").ok_or_else(|| refused("import requires --from-etcd"))?,
@@ -66,11 +69,11 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         }
     };
     let logs = [request.from_wal_dir.as_deref(), request.wal_dir.as_deref()];
-    let place = in_place::place([&request.from, &request.data_dir], logs)?;
+    let place = in_place::place(flags, [&request.from, &request.data_dir], logs)?;
     let made = match &place {
         None => import::import(&request, &mut say),
         Some(place) => {
-            let Some(_lock) = in_place::begin(place, Program::Lockstep)? else { return Ok(()) };
+            let Some(_lock) = in_place::begin(flags, place, Program::Lockstep)? else { return Ok(()) };
             import::in_place(place, request.ignore_v2_keys, &mut say).and_then(Converted::commit)
         }
     };
@@ -90,7 +93,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         emit(format!("{} keys and directories of the v2 API\n", made.v2_nodes).as_bytes());
     }
     if let Some(place) = &place {
-        in_place::name_old_files(place, Program::Etcd);
+        in_place::finish(flags, place, Program::Etcd)?;
     }
     Ok(())
 }

@@ -31,6 +31,7 @@ use lockstep_core::member::{boot, portable, snapshot};
 use lockstep_core::mvcc::Bucket;
 use lockstep_core::mvcc::read::Error as StoreError;
 use lockstep_core::wal::{self, Recovered, Wal};
+use lockstep_host::datadir::leftovers;
 use lockstep_host::golang::human_bytes;
 use lockstep_host::os::disk::free_bytes;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
@@ -116,17 +117,28 @@ pub fn export(request: &Request, writing: &mut dyn FnMut(u64, u64)) -> Result<Ex
     let read = [Some(&*request.data_dir), request.wal_dir.as_deref()];
     check_apart([("to-etcd", Some(to)), ("to-wal-dir", to_wal_dir)], read, "lockstepd")?;
     let state = source.state(request)?;
-    write(&source, state, Unfinished::begin(to, to_wal_dir)?, request, writing)
+    write(&source, state, source.database()?, Unfinished::begin(to, to_wal_dir)?, request, writing)
 }
 
 /// Like [`export`], and etcd's files take the place of the member's. The caller has resumed an earlier swap.
-pub(crate) fn in_place(place: &Place, request: &Request, writing: &mut dyn FnMut(u64, u64)) -> Result<Exported, Error> {
+/// `deleted` receives the outdated files that had to make room.
+pub(crate) fn in_place(
+    place: &Place,
+    request: &Request,
+    deleted: fn(&Path),
+    writing: &mut dyn FnMut(u64, u64),
+) -> Result<Exported, Error> {
     let source = Source::open(request)?;
     let state = source.state(request)?;
-    // `write_database` checks the space for the exact length.
-    let swap = Swap::begin(place, Program::Etcd, source.looked.store.size_bytes())?;
+    let (database, store_bytes) = (source.database()?, source.looked.store.size_bytes());
+    // The space for etcd's log is not needed yet, so the smaller size will do. `write_database` checks the exact one.
+    let least_bytes = store_bytes.min(database.database_bytes());
+    for bytes in [database.database_bytes(), least_bytes] {
+        leftovers::make_room(place, Program::Etcd, bytes)?.iter().for_each(|path| deleted(path));
+    }
+    let swap = Swap::begin(place, Program::Etcd, least_bytes)?;
     let (data_dir, wal_dir) = swap.new_directories();
-    let exported = write(&source, state, Unfinished::begin(&data_dir, Some(&wal_dir))?, request, writing)?;
+    let exported = write(&source, state, database, Unfinished::begin(&data_dir, Some(&wal_dir))?, request, writing)?;
     swap.commit()?;
     Ok(exported)
 }
@@ -134,12 +146,13 @@ pub(crate) fn in_place(place: &Place, request: &Request, writing: &mut dyn FnMut
 fn write(
     source: &Source,
     (state, oldest): (RaftSnapshot, Version),
+    database: Export,
     unfinished: Unfinished<'_>,
     request: &Request,
     writing: &mut dyn FnMut(u64, u64),
 ) -> Result<Exported, Error> {
     let snap_dir = unfinished.root().join("snap");
-    source.write_database(&snap_dir, writing)?;
+    Source::write_database(database, &snap_dir, writing)?;
     let has_v2_keys = state.v2.as_ref().is_some_and(|v2| v2.is_used());
     write_file(&snap_dir.join(state.file_name()), |mut file| Ok(file.write_all(&state.write()?)?))?;
     let RaftSnapshot { index, term, conf_state, .. } = state;
@@ -222,8 +235,11 @@ impl Source {
         Ok((RaftSnapshot { index, term, conf_state: membership.conf_state(), v2: Some(v2) }, oldest))
     }
 
-    fn write_database(&self, dir: &Path, writing: &mut dyn FnMut(u64, u64)) -> Result<(), Error> {
-        let export = Export::new(self.looked.store.view(), For::Etcd)?;
+    fn database(&self) -> Result<Export, Error> {
+        Ok(Export::new(self.looked.store.view(), For::Etcd)?)
+    }
+
+    fn write_database(export: Export, dir: &Path, writing: &mut dyn FnMut(u64, u64)) -> Result<(), Error> {
         let (path, of) = (dir.join("db"), export.database_bytes());
         let free = free_bytes(dir)?;
         if free < of {

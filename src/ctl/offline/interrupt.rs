@@ -42,6 +42,20 @@ pub(crate) fn check() -> io::Result<()> {
     if CAUGHT.load(Ordering::Relaxed) == 0 { Ok(()) } else { Err(io::Error::other("interrupted by a signal")) }
 }
 
+/// Lets SIGINT and SIGTERM end the command in a container, too. The kernel drops them if PID 1 has no handler.
+pub(crate) fn obey_as_process_1() {
+    extern "C" fn end(signal: libc::c_int) {
+        // SAFETY: the call is async-signal-safe.
+        unsafe { libc::_exit(128 + signal) }
+    }
+    if std::process::id() == 1 {
+        for signal in [libc::SIGINT, libc::SIGTERM] {
+            // SAFETY: the handler is async-signal-safe.
+            unsafe { libc::signal(signal, end as *const () as libc::sighandler_t) };
+        }
+    }
+}
+
 /// Ends the process with the default action of this signal.
 pub(crate) fn die_of(signal: libc::c_int) {
     // SAFETY: both calls are safe at any time. The second call ends the process.

@@ -55,4 +55,5 @@ pub mod transformer;
 
 pub use file::Snapshot;
 pub use lockstep_host::datadir::{directory, etcd_dir, file, import, prepared, replay, swap};
+pub(crate) use lockstep_host::datadir::{fence, leftovers};
 pub use restore::{Event, Request, restore};

@@ -395,6 +395,15 @@ fn lock(db: &Path, wal_dir: &Path) -> Result<File, Error> {
     Ok(file)
 }
 
+/// Whether the log has neither a vote nor an entry that its member may have acknowledged. etcd syncs its first entries
+/// together with a term.
+pub(super) fn has_blank_log(wal_dir: &Path) -> bool {
+    wal_files(wal_dir).ok().and_then(|files| Log::read(files).ok()).is_some_and(|log| {
+        let state = log.hard_state();
+        state.commit() == 0 && state.vote() == 0 && (state.term() == 0 || log.last_index() == 0)
+    })
+}
+
 fn newest_log(wal_dir: &Path) -> Option<PathBuf> {
     let logs = names(wal_dir).ok()?.into_iter().filter(|name| numbers(name, ".wal").is_some());
     logs.max().map(|name| wal_dir.join(name))
@@ -403,7 +412,7 @@ fn newest_log(wal_dir: &Path) -> Option<PathBuf> {
 fn wal_files(dir: &Path) -> Result<Vec<wal::File<Snapshot>>, Error> {
     let mut files = Vec::new();
     for name in names(dir)? {
-        if name.ends_with(".seg") {
+        if name.ends_with(".seg") && newest_log(dir).is_none() {
             let shown = dir.display();
             return Err(Error::Refused(format!(
                 "{shown} holds a log of lockstepd, not of etcd: there is nothing to import"

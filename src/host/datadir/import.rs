@@ -25,6 +25,7 @@ use super::directory::{self, STORE, Unfinished};
 use super::etcd_dir::{self, EtcdDir};
 use super::prepared::{self, Prepared};
 use super::swap::{Place, Program, Swap};
+use super::{fence, leftovers};
 
 /// What to import, and the directories to create.
 #[derive(Clone, Debug)]
@@ -128,13 +129,27 @@ pub fn import(request: &Request, say: &mut dyn FnMut(Event<'_>)) -> Result<Impor
     if let Some(prepared) = prepared {
         prepared.take(&unfinished.root().join(STORE))?;
     }
-    Ok(build(&mut source, unfinished, say)?.0)
+    let (imported, ..) = build(&mut source, unfinished, say)?;
+    if let Err(error) = fence::raise(&Place { data_dir: request.data_dir.clone(), wal_dir: request.wal_dir.clone() }) {
+        say(Event::Note(&format!("nothing keeps an etcd out of the new directory: {error}")));
+    }
+    Ok(imported)
 }
 
 /// Converts etcd's files inside their own directories. The caller has locked these, and has resumed an earlier swap.
 pub fn in_place(place: &Place, ignore_v2_keys: bool, say: &mut dyn FnMut(Event<'_>)) -> Result<Converted, Error> {
     place.check_log()?;
+    leftovers::check_database_has_log(place)?;
     let mut source = open(&place.data_dir, place.wal_dir.as_deref(), ignore_v2_keys, say)?;
+    if let Some(kept) = leftovers::keep_overwritten(place)? {
+        say(Event::Note(&format!(
+            "etcd's files were copied over lockstepd's, whose log may have writes that they lack: it is kept in {}",
+            kept.display()
+        )));
+    }
+    for path in leftovers::make_room(place, Program::Lockstep, source.database_bytes())? {
+        say(Event::Note(&format!("deleted the outdated {} to make room", path.display())));
+    }
     let swap = Swap::begin(place, Program::Lockstep, source.database_bytes())?;
     let (data_dir, wal_dir) = swap.new_directories();
     let (imported, membership, auth) = build(&mut source, Unfinished::begin(&data_dir, Some(&wal_dir))?, say)?;

@@ -6,6 +6,8 @@
 //! prepared    converts the data of a running etcd for a later import
 //! replay      applies log entries to a store
 //! swap        exchanges the files of one program for those of the other
+//! leftovers   deals with the files of earlier runs before a swap
+//! fence       keeps etcd from starting on Lockstep's files
 //! directory   creates a member's data directory atomically
 //! file        random access to a snapshot file, for `interop/`
 //! damage      decides which errors name `doctor`
@@ -14,8 +16,10 @@
 pub mod damage;
 pub mod directory;
 pub mod etcd_dir;
+pub mod fence;
 pub mod file;
 pub mod import;
+pub mod leftovers;
 pub mod prepared;
 pub mod replay;
 pub mod swap;

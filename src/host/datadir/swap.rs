@@ -7,7 +7,8 @@
 //! 2. The new log moves beside the old one. etcd ignores it.
 //! 3. `snap/db` gets a second name in `snap/etcd.moving`.
 //! 4. **The new store replaces `snap/db`.**
-//! 5. The other old files move to `etcd.moving`, which then becomes `etcd.old`.
+//! 5. The [fence] is raised.
+//! 6. The other old files move to `etcd.moving`, which then becomes `etcd.old`.
 //!
 //! After a crash, [`resume`] undoes the steps before the fourth one, or completes those after it. At no point does etcd
 //! find an empty directory, or outdated files on which it can start.
@@ -17,17 +18,15 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use lockstep_core::interop::etcd::Etcd;
 use lockstep_core::member::boot;
 use lockstep_core::member::repair::DOCTOR;
-use lockstep_core::{mvcc, wal};
+use lockstep_core::mvcc;
 
 use super::directory::{Error, MEMBER, real_disk};
-use super::file::Snapshot;
-use crate::golang::human_bytes;
-use crate::os::disk::{DirLock, free_bytes};
+use super::{fence, leftovers};
+use crate::os::disk::DirLock;
 
-const DATABASE: &str = "db";
+pub(super) const DATABASE: &str = "db";
 /// bbolt's magic number follows the header of its first page.
 const BBOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 
@@ -70,7 +69,7 @@ impl Program {
     }
 
     /// Like [`Program::gets`], with the files that the running program adds.
-    fn owns(self, name: &str) -> bool {
+    pub(super) fn owns(self, name: &str) -> bool {
         self.gets(name)
             || match self {
                 Program::Etcd => {
@@ -121,21 +120,6 @@ impl Place {
         self.folders(of, "old")
     }
 
-    /// Puts aside the empty database that an etcd leaves if it has failed to join its cluster. etcd ignores it, too.
-    pub fn discard_unused(&self) -> Result<(), Error> {
-        let (path, has_log) = (self.snap().join(DATABASE), names(&self.wal())?.iter().any(|it| it.ends_with(".wal")));
-        let Some(file) = Snapshot::open(&path, "open").ok().filter(|file| !has_log && file.lock().is_ok()) else {
-            return Ok(());
-        };
-        let progress = file.database().ok().and_then(|database| Etcd::of_backup(database).ok()?.progress().ok());
-        if progress.is_some_and(|progress| progress.consistent_index.unwrap_or(0) == 0) {
-            let [_, old] = self.old_files(Program::Etcd);
-            self.create(&old)?;
-            rename(&path, &old.join("db.unused"))?;
-        }
-        Ok(())
-    }
-
     /// Fails if the log's directory is missing.
     pub fn check_log(&self) -> Result<(), Error> {
         if self.wal().is_dir() {
@@ -149,11 +133,11 @@ impl Place {
         )))
     }
 
-    fn snap(&self) -> PathBuf {
+    pub(super) fn snap(&self) -> PathBuf {
         self.data_dir.join(boot::SNAP_DIR)
     }
 
-    fn wal(&self) -> PathBuf {
+    pub(super) fn wal(&self) -> PathBuf {
         self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join(boot::WAL_DIR))
     }
 
@@ -167,14 +151,14 @@ impl Place {
     }
 
     /// An init container may run as root, and the member as another user.
-    fn give_to_owner(&self, path: &Path) {
+    pub(super) fn give_to_owner(&self, path: &Path) {
         if let Ok(owner) = fs::metadata(self.snap().join(DATABASE)).or_else(|_| fs::metadata(self.snap())) {
             // Only root may do this, and nobody else needs to.
             let _ = lchown(path, Some(owner.uid()), Some(owner.gid()));
         }
     }
 
-    fn create(&self, folder: &Path) -> Result<(), Error> {
+    pub(super) fn create(&self, folder: &Path) -> Result<(), Error> {
         real_disk(folder)?;
         self.give_to_owner(folder);
         Ok(())
@@ -211,6 +195,13 @@ impl Place {
         let from = to.other();
         // The process may have ended right after the rename.
         sync(&self.snap())?;
+        if to == Program::Etcd {
+            fence::lower(self)?;
+        } else {
+            leftovers::temporaries(self)?.iter().try_for_each(|file| remove(file))?;
+            // The member works without a fence. Its start tries again, and warns.
+            let _ = fence::raise(self);
+        }
         self.folders(to, "new").iter().try_for_each(|folder| remove(folder))?;
         for dir in [self.wal(), self.snap()] {
             let [moving, old] = ["moving", "old"].map(|state| dir.join(from.folder(state)));
@@ -246,7 +237,7 @@ impl Swap {
                 return Err(Error::Refused(format!("{} is of the other program: move it away", path.display())));
             }
         }
-        check_space(place, database_bytes)?;
+        leftovers::check_space(place, to, database_bytes)?;
         let swap = Swap { place: place.clone(), to };
         place.folders(to, "new").iter().rev().try_for_each(|folder| place.create(folder))?;
         Ok(swap)
@@ -293,30 +284,8 @@ pub fn resume(place: &Place, _: &DirLock) -> Result<(), Error> {
     place.settle(Program::Lockstep).and_then(|()| place.settle(Program::Etcd))
 }
 
-fn check_space(place: &Place, database_bytes: u64) -> Result<(), Error> {
-    // Both programs keep the next file of their log ready.
-    let log_bytes = 2 * wal::Options::default().segment_bytes;
-    let device = |dir: PathBuf| fs::metadata(dir).map(|found| found.dev()).ok();
-    let shared_bytes = if device(place.snap()) == device(place.wal()) { log_bytes } else { 0 };
-    for (dir, needed) in [(place.snap(), database_bytes + shared_bytes), (place.wal(), log_bytes)] {
-        let free = free_bytes(&dir).map_err(failed("measuring", &dir))?;
-        if free < needed {
-            let outdated = [Program::Etcd, Program::Lockstep].into_iter().flat_map(|of| place.old_files(of));
-            let outdated = outdated.filter(|dir| dir.exists()).map(|dir| format!("delete {}, ", dir.display()));
-            return Err(Error::Refused(format!(
-                "the conversion needs about {} in {}, where {} are free: {}free some space, or convert to another disk",
-                human_bytes(needed),
-                dir.display(),
-                human_bytes(free),
-                String::from_iter(outdated)
-            )));
-        }
-    }
-    Ok(())
-}
-
 /// Empty if the directory is missing.
-fn names(dir: &Path) -> Result<Vec<String>, Error> {
+pub(super) fn names(dir: &Path) -> Result<Vec<String>, Error> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(failed("reading", dir))?,
@@ -329,23 +298,23 @@ fn exists(path: &Path) -> Result<bool, Error> {
     path.try_exists().map_err(failed("reading", path))
 }
 
-fn rename(from: &Path, to: &Path) -> Result<(), Error> {
+pub(super) fn rename(from: &Path, to: &Path) -> Result<(), Error> {
     fs::rename(from, to).map_err(failed("renaming to", to))
 }
 
-/// Removes a folder durably, if it exists.
-fn remove(folder: &Path) -> Result<(), Error> {
-    match fs::remove_dir_all(folder) {
+/// Removes a file or a folder durably, if it exists.
+pub(super) fn remove(path: &Path) -> Result<(), Error> {
+    match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
-        removed => removed.map_err(failed("removing", folder))?,
+        removed => removed.map_err(failed("removing", path))?,
     }
-    folder.parent().map_or(Ok(()), sync)
+    path.parent().map_or(Ok(()), sync)
 }
 
-fn sync(dir: &Path) -> Result<(), Error> {
+pub(super) fn sync(dir: &Path) -> Result<(), Error> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed("syncing", dir))
 }
 
-fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+pub(super) fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
     move |source| Error::Io { doing, path: path.to_owned(), source }
 }

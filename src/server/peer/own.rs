@@ -4,6 +4,7 @@
 //! requests name their cluster, and are refused there. But etcd answers most other questions to anybody, and without
 //! telling its cluster. So the process at a URL is first asked for `/members`, whose response has the cluster's ID.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -55,6 +56,20 @@ impl<'a> Peers<'a> {
             }
             own => get_version(self.dialer, &own, limit).await,
         }
+    }
+
+    /// Whether a member of this cluster answers at this URL. Fails if what listens there shows that the settings do not
+    /// fit: it belongs to another cluster, or one side refuses the other's certificate.
+    pub(crate) async fn admits(self, url: &str, limit: Duration) -> Result<bool, String> {
+        let Err(error) = self.check(url, limit).await else { return Ok(true) };
+        let is_rejection = match &error {
+            RequestError::Incompatible(_) => true,
+            RequestError::Dial(error) => error.kind() == ErrorKind::InvalidData,
+            // A server judges the client's certificate after the client has completed the handshake.
+            RequestError::Http(error) => error.is_parse() || url.starts_with("https:"),
+            _ => false,
+        };
+        if is_rejection { Err(error.to_string()) } else { Ok(false) }
     }
 
     /// Fails if nothing answers at this URL, or a member of another cluster.

@@ -3,6 +3,7 @@
 //! etcd's files are exchanged only after the peers have been checked, so that a manager which goes back to etcd after a
 //! failed start finds them as they were. The initial corruption check comes later: it would stop an etcd, too.
 
+use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,6 +12,7 @@ use lockstep_core::member::boot::RESTORING_DIR;
 use lockstep_host::datadir::directory::MEMBER;
 use lockstep_host::datadir::import::{self, Converted, Event};
 use lockstep_host::datadir::swap::{self, Place, Program};
+use lockstep_host::datadir::{fence, leftovers};
 use lockstep_host::net::dialer::Dialer;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -19,6 +21,8 @@ use tracing::{info, warn};
 
 use super::boot::hex;
 use super::certificates::Certificates;
+use super::reach;
+use super::signals::Signals;
 use super::systemd::Systemd;
 use crate::config::Config;
 use crate::connection::app::App;
@@ -38,6 +42,8 @@ const EXTENSION: Duration = Duration::from_secs(30);
 const MOST_PROBES: usize = 32;
 /// The working directories of Lockstep's image and of etcd's.
 const IMAGE_DIRS: [&str; 2] = ["/var/lib/lockstep", "/var/lib/etcd"];
+/// Bitnami's image sets this data directory itself, so its users' settings do not name it.
+const BITNAMI_DIR: &str = "/bitnami/etcd/data";
 
 pub(super) struct Adoption<'a> {
     pub config: &'a Config,
@@ -54,25 +60,26 @@ struct Progress {
 }
 
 impl Adoption<'_> {
-    /// Also settles a conversion that a crash has interrupted, whatever the flags are.
-    pub(super) async fn run(&self) -> Result<(), String> {
+    /// Also settles a conversion that a crash has interrupted, whatever the flags are. Returns the signal that has
+    /// stopped the conversion, if any. The files are then still etcd's.
+    pub(super) async fn run(&self, signals: Option<&mut Signals>) -> Result<Option<i32>, String> {
         let config = self.config;
         check_volume(&config.data_dir)?;
-        let place = Place { data_dir: config.data_dir.clone(), wal_dir: config.wal_dir.clone() };
+        let place = place_of(config);
         // The boot explains a directory that cannot be read.
         let may_convert = config.adopt_etcd_data && !config.data_dir.join(RESTORING_DIR).exists();
         let is_wanted = || may_convert && matches!(place.program(), Ok(Some(Program::Etcd)));
         if !place.is_interrupted() && !is_wanted() {
-            return Ok(());
+            return Ok(None);
         }
         let dir = config.data_dir.display();
         let lock = place.lock().map_err(|error| error.to_string())?;
         swap::resume(&place, &lock).map_err(|error| format!("resuming the conversion of {dir}: {error}"))?;
         if is_wanted() {
-            place.discard_unused().map_err(|error| error.to_string())?;
+            leftovers::discard_unused(&place).map_err(|error| error.to_string())?;
         }
         if !is_wanted() {
-            return Ok(());
+            return Ok(None);
         }
         warn!("data-dir" = %dir, "converting etcd's data directory");
         let progress = Arc::new(Mutex::new(Progress { percent: 0, at: Instant::now() }));
@@ -80,7 +87,7 @@ impl Adoption<'_> {
         let ((_serving, is_serving), (stop, stopping)) = (watch::channel(false), watch::channel(false));
         let probes = tokio::spawn(self.answer_probes(progress.clone(), is_serving, stopping)?);
         let converted = tokio::select! {
-            converted = self.convert(&place, progress.clone()) => converted,
+            converted = self.convert(&place, progress.clone(), signals) => converted,
             never = self.report(&progress) => match never {},
         };
         stop.send_replace(true);
@@ -88,7 +95,12 @@ impl Adoption<'_> {
         converted
     }
 
-    async fn convert(&self, place: &Place, progress: Arc<Mutex<Progress>>) -> Result<(), String> {
+    async fn convert(
+        &self,
+        place: &Place,
+        progress: Arc<Mutex<Progress>>,
+        signals: Option<&mut Signals>,
+    ) -> Result<Option<i32>, String> {
         let (dir, began, own_place) = (place.data_dir.display(), Instant::now(), place.clone());
         let refused = |why: String| format!("cannot convert {dir}, whose files are still etcd's: {why}");
         let mut say = move |event: Event<'_>| match event {
@@ -96,9 +108,21 @@ impl Adoption<'_> {
             Event::Loading { bytes, of } => progress.lock().reach(bytes * 100 / of.max(1)),
             Event::Loaded { .. } => progress.lock().reach(100),
         };
-        let converted = spawn_blocking(move || import::in_place(&own_place, false, &mut say)).await;
-        let converted = converted.map_err(|error| error.to_string())?.map_err(|error| refused(error.to_string()))?;
-        self.check_peers(&converted).await.map_err(refused)?;
+        let prepared = async {
+            let converted = spawn_blocking(move || import::in_place(&own_place, false, &mut say)).await;
+            let converted =
+                converted.map_err(|error| error.to_string())?.map_err(|error| refused(error.to_string()))?;
+            self.check_peers(&converted).await.map_err(refused).map(|()| converted)
+        };
+        let converted = tokio::select! {
+            biased;
+            Some(signal) = async { Some(signals?.next().await) } => {
+                // The import cannot be cancelled, and an etcd may need the space. The next start removes the folders.
+                place.old_files(Program::Lockstep).iter().for_each(|old| remove_files(&old.with_extension("new")));
+                return Ok(Some(signal));
+            }
+            prepared = prepared => prepared?,
+        };
         let imported = spawn_blocking(move || converted.commit()).await.map_err(|error| error.to_string())?;
         let imported = imported.map_err(|error| format!("converting {dir}: {error}; the next start tries again"))?;
         let [log, store] = place.old_files(Program::Etcd);
@@ -110,13 +134,20 @@ impl Adoption<'_> {
             "outdated-files" = format!("{} {}", store.display(), log.display()),
             "converted etcd's data directory; only `lockstepctl export` leads back to etcd"
         );
-        Ok(())
+        Ok(None)
     }
 
     async fn check_peers(&self, Converted { imported, membership, auth, .. }: &Converted) -> Result<(), String> {
         let peers = Peers::of(self.dialer, imported.cluster_id);
         let others = membership.members().filter(|member| member.id != imported.member_id);
-        versions::check_releases(peers, others.cloned()).await?;
+        let reaches = reach::check(self.config, peers, imported.member_id, membership);
+        let (reaches, releases) = tokio::join!(reaches, versions::check_releases(peers, others.cloned()));
+        reaches.map_err(|why| {
+            format!(
+                "{why}; use etcd's peer URLs and certificates, or, if these are right, `lockstepctl import` in place"
+            )
+        })?;
+        releases?;
         releases::check_permissions(peers, imported.member_id, auth, membership).await
     }
 
@@ -175,14 +206,41 @@ impl Progress {
     }
 }
 
-/// A relative data directory is another one in Lockstep's image than in etcd's. The member would be healthy and empty.
+/// Raises the fence wherever a rollback may start an etcd. Release 0.4.0 has converted directories without one.
+pub(super) fn keep_etcd_out(config: &Config) {
+    let place = place_of(config);
+    let was_etcds = fence::exists(&place) || place.old_files(Program::Etcd).iter().any(|old| old.exists());
+    if (config.adopt_etcd_data || was_etcds)
+        && matches!(place.program(), Ok(Some(Program::Lockstep)))
+        && let Err(error) = fence::raise(&place)
+    {
+        warn!(%error, "cannot keep etcd out of the data directory; run `lockstepctl export` before any rollback");
+    }
+}
+
+fn place_of(config: &Config) -> Place {
+    Place { data_dir: config.data_dir.clone(), wal_dir: config.wal_dir.clone() }
+}
+
+fn remove_files(dir: &Path) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        match entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            true => remove_files(&entry.path()),
+            false => _ = fs::remove_file(entry.path()),
+        }
+    }
+}
+
+/// A relative data directory, such as the default, is another one in each image. The member would be healthy and empty.
 fn check_volume(data_dir: &Path) -> Result<(), String> {
-    let [ours, theirs] = IMAGE_DIRS.map(Path::new);
-    let volume = theirs.join(data_dir);
-    let is_in_image = std::env::current_dir().is_ok_and(|dir| dir == ours);
-    // etcd's directory may be closed to this user.
-    let has_data = volume.try_exists().unwrap_or(false) && volume.join(MEMBER).try_exists().unwrap_or(true);
-    if is_in_image && data_dir.is_relative() && has_data && !data_dir.join(MEMBER).exists() {
+    let (images, ours) = (IMAGE_DIRS.map(Path::new), std::env::current_dir().unwrap_or_default());
+    if !images.contains(&&*ours) || data_dir.is_absolute() || data_dir.join(MEMBER).exists() {
+        return Ok(());
+    }
+    let others = images.into_iter().filter(|dir| *dir != ours).map(|dir| dir.join(data_dir));
+    // The directory may be closed to this user.
+    let has_data = |dir: &Path| dir.try_exists().unwrap_or(false) && dir.join(MEMBER).try_exists().unwrap_or(true);
+    if let Some(volume) = others.chain([BITNAMI_DIR.into()]).find(|dir| has_data(dir)) {
         return Err(format!(
             "{0} has a member's data, and this image would start an empty store in {1}: pass --data-dir={0}, or \
              --data-dir={1} if the empty store is meant",

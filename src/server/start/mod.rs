@@ -6,6 +6,7 @@
 //! owner          what differs between these two
 //! context        the member's telemetry and limits
 //! adopt          converts etcd's directory
+//! reach          finds wrong peer flags before that conversion commits
 //! disks          opens and locks the directories
 //! boot           boots the member, and finds its cluster
 //! repair         fetches a store before the boot, or has the member replaced
@@ -30,6 +31,7 @@ mod context;
 mod disks;
 pub mod embed;
 mod owner;
+mod reach;
 mod ready;
 mod recovery;
 mod repair;
@@ -64,6 +66,7 @@ pub fn main_of(
     env: impl Iterator<Item = (OsString, OsString)>,
     run: impl FnOnce(Config) -> Result<(), String>,
 ) -> ExitCode {
+    signals::obey_as_process_1();
     let args: Vec<OsString> = args.collect();
     let Ok(args) = args.into_iter().map(OsString::into_string).collect::<Result<Vec<String>, _>>() else {
         eprintln!("cannot read the command line: an argument is not valid UTF-8");

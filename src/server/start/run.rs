@@ -1,5 +1,12 @@
 //! One server process from start to exit: bind the sockets, lock the data directory, boot the member, serve, shut
 //! down.
+//!
+//! A shutdown takes these steps. A second signal ends the process at once.
+//!
+//! 1. The member starts a commit of its store, and a leader uploads the rest of its log to the archive.
+//! 2. A leader spends at most 1 s transferring its leadership to the best successor.
+//! 3. The client ports accept no more requests. Streams get 100 ms to end, and requests in flight up to 2 s more.
+//! 4. Clients are disconnected, and the threads drain their queues.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,7 +20,7 @@ use lockstep_host::os::{memory_lock, open_files};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::adopt::Adoption;
+use super::adopt::{self, Adoption};
 use super::advice::Advice;
 use super::boot::{boot_member, check_initially, check_peers};
 use super::certificates::Certificates;
@@ -116,16 +123,25 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
     let peer_listeners = Listener::bind_all(&config.listen_peer_urls, sockets, certificates.peers.as_ref())?;
     let root_password = config.root_password_file.as_ref().map(|path| root::read_password(path, config.bcrypt_cost));
     let root_password = root_password.transpose()?;
-    Adoption { config: &config, certificates: &certificates, dialer: &dialer, systemd: &systemd, workers: &workers }
-        .run()
-        .await?;
+    let mut signals = is_process.then(Signals::listen).transpose()?;
+    let adoption = Adoption {
+        config: &config,
+        certificates: &certificates,
+        dialer: &dialer,
+        systemd: &systemd,
+        workers: &workers,
+    };
+    if let Some(stopped) = adoption.run(signals.as_mut()).await?.map(Stopped::Signal) {
+        log_stop(stopped, &Advice::new(&config));
+        return Ok(stopped);
+    }
     info!("listen-client-urls" = ?log::json(&strings(&config.listen_client_urls)), "configuring client listeners");
     let client_listeners = Listener::bind_all(&config.listen_client_urls, sockets, certificates.clients.as_ref())?;
     let http_listeners = Listener::bind_all(&config.listen_client_http_urls, sockets, certificates.clients.as_ref())?;
     let metrics_listeners = Listener::bind_all(&config.listen_metrics_urls, sockets, certificates.metrics.as_ref())?;
 
     let mut disks = disks::open(&config, &owner, &shell.names)?;
-    let mut signals = is_process.then(Signals::listen).transpose()?;
+    adopt::keep_etcd_out(&config);
     let mut asked_to_stop = async || match &mut signals {
         Some(signals) => Stopped::Signal(signals.next().await),
         None => Stopped::Embedded { has_failed: owner.ended().await },
@@ -184,7 +200,13 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         never = pages.follow(&repairs.waiting, &repairs.files, &advice) => match never {},
         never = ready::before_boot(&repairs) => match never {},
     };
+    // The boot may have created the store.
+    adopt::keep_etcd_out(&config);
     let Repairs { files, .. } = repairs;
+    let incarnation = &mend::Incarnation { files: files.clone(), id: config.rejoin_incarnation.clone() };
+    if booted.is_new {
+        incarnation.note().await;
+    }
     let is_forced = config.force_new_cluster && !booted.is_new;
     let joins = config.joins || !remotes.is_empty();
     let member = Running::start(&config, dialer, (booted, remotes), files, snapshots, shell, &context.telemetry);
@@ -200,7 +222,8 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         });
     }
     let node = &member.node;
-    let app = context.attach(App::of_pages(metrics_routes(&config, &member).fallback(http::fallback)));
+    let routes = member.departure.add_pages(metrics_routes(&config, &member));
+    let app = context.attach(App::of_pages(routes.fallback(http::fallback)));
     metrics.boot(app, node.watch_leader());
     has_booted.send_replace(true);
     member.start_jobs(&config);
@@ -219,6 +242,7 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
             Ok(amount) = recovery.wait_for(Option::is_some) => Stopped::Recovery(amount.unwrap_or_default()),
         };
         if let (Stopped::Removed, Some(restart)) = (&stopped, &restart) {
+            incarnation.rejoin_if_new(restart);
             mend::rejoin_if_superseded(&leaver, restart).await;
         }
         // Former members that return after a recovery could elect a leader among themselves, and acknowledge writes.
@@ -259,6 +283,7 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         Some(stopped) => stopped,
         None => {
             member.peers.guard.published();
+            incarnation.note().await;
             if is_forced && node.membership().members().count() == 1 {
                 recovery::log_summary(&config, node);
             }

@@ -1,8 +1,12 @@
 //! The signals that end a process, and the end itself.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::telemetry::{log, process};
+
+static IS_LISTENING: AtomicBool = AtomicBool::new(false);
 
 /// SIGTERM and SIGINT, which ask the process to stop.
 pub struct Signals {
@@ -13,7 +17,9 @@ pub struct Signals {
 impl Signals {
     pub fn listen() -> Result<Signals, String> {
         let on = |kind| signal(kind).map_err(|e| format!("listening for signals: {e}"));
-        Ok(Signals { terminate: on(SignalKind::terminate())?, interrupt: on(SignalKind::interrupt())? })
+        let signals = Signals { terminate: on(SignalKind::terminate())?, interrupt: on(SignalKind::interrupt())? };
+        IS_LISTENING.store(true, Ordering::Relaxed);
+        Ok(signals)
     }
 
     /// Waits for a signal, and returns its number.
@@ -33,6 +39,23 @@ impl Signals {
     }
 }
 
+/// The kernel drops a signal for which PID 1 has no handler. This one ends the process until [`Signals::listen`].
+pub(super) fn obey_as_process_1() {
+    extern "C" fn end(_: libc::c_int) {
+        // Tokio's handler calls the one that it has replaced.
+        if !IS_LISTENING.load(Ordering::Relaxed) {
+            // SAFETY: the call is async-signal-safe.
+            unsafe { libc::_exit(0) }
+        }
+    }
+    if std::process::id() == 1 && !IS_LISTENING.load(Ordering::Relaxed) {
+        for signal in [libc::SIGTERM, libc::SIGINT] {
+            // SAFETY: the handler is async-signal-safe.
+            unsafe { libc::signal(signal, end as *const () as libc::sighandler_t) };
+        }
+    }
+}
+
 /// Ends the process by the signal's default action. As with etcd, the parent process then sees in the exit status
 /// which signal it was. The kernel does not let a signal end PID 1, so with this id the function does nothing, and
 /// the process exits normally.
@@ -48,7 +71,7 @@ pub fn end_by_signal(signal: i32) {
     }
 }
 
-/// Ends the process without stopping anything first. This is the only place that does so. `exit` waits for the last
+/// Ends the process without stopping anything first. A started member has no other way. `exit` waits for the last
 /// lines of the log, see [`log::flush`].
 pub fn end_process(code: i32) -> ! {
     process::flush();
