@@ -29,10 +29,15 @@ pub(super) fn read_password(path: &Path, cost: u32) -> Result<String, String> {
     let refused = |why: String| format!("--root-password-file {}: {why}", path.display());
     let file = File::open(path).map_err(|error| refused(errno_text(&error)))?;
     let text = read_all(BufReader::new(file.take(MOST_BYTES))).map_err(|error| refused(error.to_string()))?;
-    match Vec::from_iter(text.lines().filter(|line| !line.is_empty()))[..] {
-        [password] => passwords::hash(password, cost).map_err(|error| refused(error.to_string())),
-        _ => Err(refused("the file must have one line, the password".to_owned())),
+    let mut lines = Vec::from_iter(text.lines().filter(|line| !line.is_empty()));
+    if lines.len() > 1 {
+        lines.retain(|line| !line.trim().is_empty());
     }
+    let [password] = lines[..] else { return Err(refused("the file must have one line, the password".to_owned())) };
+    if password != password.trim() {
+        warn!(path = %path.display(), "the root password begins or ends with white space, which is part of it");
+    }
+    passwords::hash(password, cost).map_err(|error| refused(error.to_string()))
 }
 
 /// Returns once authentication is enabled. A user `root` that exists keeps its password.
