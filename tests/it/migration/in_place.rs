@@ -16,7 +16,7 @@ use crate::util::volume::Volume;
 use crate::util::wait::{PATIENCE, eventually};
 use crate::util::{preload, soak};
 
-const ETCD: Kind = Kind::Etcd(Etcd::V37);
+pub(super) const ETCD: Kind = Kind::Etcd(Etcd::V37);
 
 /// Kills the process before its change of a name with the number in `DIES_AT`.
 const DYING: &str = r#"
@@ -88,10 +88,10 @@ impl Lives {
 }
 
 /// The sizes, inodes and times of all files and folders, without the lock and the times of folders.
-fn files(dir: &Path) -> BTreeMap<PathBuf, (u64, u64, i64)> {
+pub(super) fn files(dir: &Path) -> BTreeMap<PathBuf, (u64, u64, i64)> {
     let mut found = BTreeMap::new();
     for path in fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("a name").path()) {
-        let about = path.metadata().expect("a file");
+        let about = path.symlink_metadata().expect("a file");
         if about.is_dir() {
             found.insert(path.clone(), (0, about.ino(), 0));
             found.extend(files(&path));
@@ -102,7 +102,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, (u64, u64, i64)> {
     found
 }
 
-fn stopped_etcd() -> Option<Cluster> {
+pub(super) fn stopped_etcd() -> Option<Cluster> {
     let mut cluster = Cluster::start(ETCD, 1)?;
     cluster.set(0, "key", "value");
     cluster.members[0].terminate();
@@ -122,7 +122,7 @@ fn a_crash_at_any_step_of_either_direction_loses_nothing() {
     let mut lives = Lives { cluster, count: 0 };
     assert!(lives.go_on(&etcd));
     let mut has_crashed = true;
-    for change in soak::cases((3..=39).step_by(6), 1..=39) {
+    for change in soak::cases((3..=45).step_by(7), 1..=45) {
         die_at(&mut lives.cluster.members[0], change);
         has_crashed = !lives.go_on(&ours);
         die_at(&mut lives.cluster.members[0], 0);
@@ -188,6 +188,26 @@ fn the_database_of_an_etcd_that_has_failed_to_join_is_no_member() {
     assert!(!starts(member) && member.data_dir.join("member/snap/db").exists());
     member.run_as(&ours);
     member.add_flags(&["--initial-cluster-state=new"]);
+    assert!(starts(member), "{}", member.log());
+}
+
+#[test]
+fn an_etcd_that_was_killed_before_its_first_entry_is_no_member() {
+    let Some(mut cluster) = Cluster::prepare(ETCD, 1, &[]) else { return };
+    let (ours, member) = (named_etcd(cluster.dir()), &mut cluster.members[0]);
+    // The database comes from a failed start, and the log is cut after its checksum, metadata and empty snapshot.
+    member.add_flags(&["--initial-cluster-state=existing"]);
+    assert!(!starts(member));
+    member.args_mut().pop();
+    let [store, log] =
+        ["snap/db", "wal/0000000000000000-0000000000000000.wal"].map(|it| member.data_dir.join("member").join(it));
+    let unused = fs::read(&store).expect("a database");
+    member.restart();
+    member.kill();
+    let records = fs::read(&log).expect("a log");
+    let end = (0..3).fold(0, |at, _| at + 8 + usize::from(records[at]).next_multiple_of(8));
+    fs::write(log, &records[..end]).and_then(|()| fs::write(store, unused)).expect("the files");
+    member.run_as(&ours);
     assert!(starts(member), "{}", member.log());
 }
 

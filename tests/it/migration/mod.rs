@@ -5,3 +5,4 @@ pub mod import;
 pub mod in_place;
 pub mod interop;
 pub mod mixed;
+pub mod rollback;
