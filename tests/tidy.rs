@@ -6,6 +6,10 @@
 //! expanded, but do not know the types of expressions. (`clippy.toml` bans some of the same items by type.) The
 //! test [`every_rule_can_fail`] has examples that each rule must report, and examples that it must accept.
 
+#[path = "tidy/budgets.rs"]
+mod budgets;
+#[path = "tidy/generated.rs"]
+mod generated;
 #[path = "tidy/links.rs"]
 mod links;
 #[path = "tidy/tree.rs"]
@@ -14,6 +18,7 @@ mod tree;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use self::budgets::within_budgets;
 use self::links::names_exist;
 use self::tree::{File, Tree};
 
@@ -38,7 +43,7 @@ const RULES: &[Rule] = &[
     ("every file is compiled", no_orphans),
     ("references exist", names_exist),
     ("nothing names a machine", no_machine),
-    ("flags are in the reference", flags_listed),
+    ("the manual is short", within_budgets),
     ("errors in the docs exist", errors_exist),
     ("every mark is listed", marks_listed),
     ("every mutation is made", mutations_made),
@@ -167,7 +172,7 @@ const STATICS: &[&str] = &[
     // The log and the profiler of the process.
     "IN_HANDLER", "IS_ON", "ONE_AT_A_TIME", "OUTPUTS", "RECORDING", "STATE", "SWITCH",
     // Of the program `lockstepd`, and of released functions that take no member.
-    "FLUSHED_AT_EXIT", "LIMITS", "METRICS", "TRACER",
+    "FLUSHED_AT_EXIT", "IS_LISTENING", "LIMITS", "METRICS", "TRACER",
 ];
 
 const MAX_LINES: usize = 1_000;
@@ -194,7 +199,7 @@ const MACHINE: &[&str] = &[
 
 #[test]
 fn the_tree_is_tidy() {
-    let tree = Tree::read(Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the root"));
+    let tree = Tree::read(root());
     assert!(tree.files.len() > 100, "only {} files were found", tree.files.len());
     let findings: Vec<String> =
         RULES.iter().flat_map(|(name, rule)| rule(&tree).into_iter().map(move |f| format!("{name}: {f}"))).collect();
@@ -205,6 +210,7 @@ fn the_tree_is_tidy() {
 fn every_rule_can_fail() {
     let long = format!("//! x\n{}", "\n".repeat(MAX_LINES));
     let wide = format!("//! x\n// {}\n", "é".repeat(MAX_COLUMNS));
+    let wordy = "a ".repeat(50_000);
     let skipped = format!("//! x\n#[rustfmt::skip]\nconst A: &[u8] = &[\n    {}\n];\n", "0, ".repeat(50));
     // Each case has the beginning of a rule's name, the path of a file, its text, and the expected number of
     // findings.
@@ -296,7 +302,10 @@ fn every_rule_can_fail() {
         ("every mark", "src/core/wal/a.rs", "/// `sometimes!(\"a\")`\nfn a() {}", 0),
         ("every mutation", "src/core/mutation/a.rs", "//! x\n    Unmade \"unmade\" {\n    }\n", 1),
         ("every mutation", "src/core/wal/a.rs", "fn a() -> bool { mutation!(Unmade) }", 0),
-        ("flags are in", "src/server/config/defs.rs", "//! x\n    flag(\"name\", Text, \"\", Works, \"x\"),\n", 1),
+        ("the manual", "docs/laboratory.md", &wordy, 1),
+        ("the manual", "docs/laboratory.md", "a few words", 0),
+        ("the manual", "docs/A.md", "a page of no part", 1),
+        ("the manual", "docs/A.md", &format!("<!-- Generated -->\n{wordy}"), 0),
         ("errors in", "docs/operating/troubleshooting.md", "| `disk is full` | x |\n| `none` of them | x |", 2),
         ("nothing names", "docs/A.md", "see /home/me/x", 1),
         ("nothing names", ".cargo/config.toml", "[source.crates-io]\nreplace-with = \"mirror\"\n", 2),
@@ -321,6 +330,10 @@ fn every_rule_can_fail() {
             "{rule}: nothing shows that it can fail"
         );
     }
+}
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the root")
 }
 
 fn direction(tree: &Tree) -> Vec<String> {
@@ -544,46 +557,6 @@ fn no_machine(tree: &Tree) -> Vec<String> {
             if let Some(name) = MACHINE.iter().find(|name| text.contains(**name)) {
                 found.push(format!("{}:{line} names {name}", file.path));
             }
-        }
-    }
-    found
-}
-
-/// Checks that `docs/reference/configuration.md` lists each flag of the server in the section for the flag's
-/// status, and in no other section.
-fn flags_listed(tree: &Tree) -> Vec<String> {
-    const SECTIONS: &[(&str, &str)] = &[
-        ("Works", "Flags that work\n"),
-        ("SafeNoOp", "Flags without effect\n"),
-        ("Removed", "Flags that etcd has removed\n"),
-    ];
-    /// Flags whose default the page describes in words.
-    const IN_WORDS: &[&str] =
-        &["data-dir", "wal-dir", "version", "log-rotation-config-json", "audit-log-rotation-config-json"];
-    let page = tree.text("docs/reference/configuration.md");
-    let mut found = Vec::new();
-    let rows = tree.text("src/server/config/defs.rs").lines();
-    let rows = rows.filter_map(|row| row.trim_start().strip_prefix("flag(\""));
-    for (name, rest) in rows.filter_map(|row| row.split_once('"')) {
-        for (status, head) in SECTIONS {
-            let has_status = rest.contains(&format!(", {status},")) || rest.contains(&format!(", {status}("));
-            let listed = page.split("\n## ").filter(|part| part.starts_with(head));
-            let is_listed = listed.flat_map(str::split_whitespace).any(|word| word == format!("`--{name}`"));
-            if has_status != is_listed {
-                let head = head.trim_end();
-                found.push(format!("--{name}: {status} is {has_status}, under {head} is {is_listed}"));
-            }
-        }
-        let row = page.lines().find_map(|line| line.strip_prefix(&format!("| `--{name}` |")));
-        let shown = row.and_then(|row| row.split('|').next()).map(|cell| cell.trim().trim_matches('`'));
-        let default = rest.split('"').nth(1).unwrap_or_default();
-        // The page writes `24h0m0s` as `24h`.
-        let short = default.strip_suffix("m0s").map_or(default.to_owned(), |start| format!("{start}m"));
-        let short = short.strip_suffix("h0m").map_or(short.clone(), |start| format!("{start}h"));
-        if let Some(shown) = shown.filter(|shown| rest.contains(", Works,") && *shown != short)
-            && !IN_WORDS.contains(&name)
-        {
-            found.push(format!("--{name}: the default is {short:?}, and the page says {shown:?}"));
         }
     }
     found

@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep_core::Mutant;
 use lockstep_sim::check::invariant_sum::InvariantSum;
 use lockstep_sim::check::{Checker, Seen};
 use lockstep_sim::choices::{Exception, Point, Stage};
@@ -699,7 +698,7 @@ fn the_bank_keeps_its_sum_and_the_checker_finds_a_wrong_one() {
 }
 
 #[test]
-fn the_reference_has_every_fault_checker_knob_work_and_mutation() {
+fn the_reference_has_every_fault_and_workload() {
     let page = include_str!("../../docs/internals/simulator-reference.md");
     let faults = page.split("\n## Faults\n").nth(1).expect("a section").split("\n## ").next().expect("its text");
     let lines: Vec<String> = faults
@@ -714,11 +713,7 @@ fn the_reference_has_every_fault_checker_knob_work_and_mutation() {
     for kind in lockstep_sim::fault::KINDS {
         assert!(lines.iter().any(|line| line.split(' ').next() == Some(kind.name)), "no row shows {}", kind.name);
     }
-    let knobs = lockstep_sim::knobs::Knobs::plain(3, 20_000);
-    let checkers = lockstep_sim::check::all(&knobs);
-    let names = checkers.iter().map(|checker| checker.name()).chain(knobs.work.iter().map(String::as_str));
-    let names = names.chain(knobs.numbers().into_iter().map(|(name, _)| name)).filter(|name| *name != "members");
-    for name in names.chain(Mutant::ALL.iter().map(|mutation| mutation.name())) {
+    for name in lockstep_sim::knobs::Knobs::plain(3, 20_000).work {
         assert!(page.contains(&format!("`{name}`")), "the page does not name {name}");
     }
 }
