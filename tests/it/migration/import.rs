@@ -129,9 +129,11 @@ fn data_that_cannot_be_imported_is_refused() {
     let dir = etcd.members[0].data_dir.clone();
     let made = etcd.dir().join("made");
     let refused = |from: &Path, made: &Path, more: &[&str], expected: &str| {
+        let count = || fs::read_dir(made).ok().map(Iterator::count);
+        let before = count();
         let error = run(from, made, more).expect_err(expected);
         assert!(error.contains(expected), "{error:?} has no {expected:?}");
-        assert!(!made.exists() || fs::read_dir(made).is_ok_and(|names| names.count() == 1), "{expected}");
+        assert_eq!(count(), before, "{expected}");
     };
     refused(&dir, &made, &[], "is in use by a running etcd: stop it");
     let hash = lockstepctl(&["hashkv".as_ref(), dir.join("member/snap/db").as_os_str()]).expect_err("it runs");
