@@ -11,6 +11,7 @@ mod corruption;
 mod crash_every_op;
 mod damage;
 mod deferring;
+mod departure;
 mod disk_faults;
 mod entries;
 mod explain;

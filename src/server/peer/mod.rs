@@ -365,6 +365,11 @@ impl Transport {
         self.shared.peer(id)?.status.since()
     }
 
+    /// Whether this peer has opened its stream from this member, and so knows this member's address.
+    pub(crate) fn is_dialled_by(&self, id: u64) -> bool {
+        self.shared.peer(id).is_some_and(|peer| peer.outbox(outbox::StreamKind::Message).is_attached())
+    }
+
     /// Whether this peer is active, and since when it is or is not.
     pub fn activity(&self, id: u64) -> Option<(bool, Instant)> {
         Some(self.shared.peer(id)?.status.state())

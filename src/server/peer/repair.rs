@@ -22,6 +22,7 @@ use hyper_util::rt::TokioIo;
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::guard::Local;
+use lockstep_core::member::repair::departure::Report;
 use lockstep_core::member::repair::helper::{Declined, Help};
 use lockstep_core::member::repair::patient::LISTEN_LIMIT_MS;
 use lockstep_core::member::repair::rejoin::{Heard, Presence};
@@ -41,6 +42,7 @@ use super::snapshot::{Chunks, STALL_LIMIT};
 use super::{DEFAULT_MAX_MESSAGE_BYTES, READ_TIMEOUT, Shared, Transport, border};
 
 pub(super) const PREFIX: &str = "/lockstep/repair/";
+const REPORT_PATH: &str = "/lockstep/repair/links";
 const PRESENCE_PATH: &str = "/lockstep/repair/presence";
 /// Release 0.4.0 is recognised by this answer to a ticket.
 const WAITS: &str = "it has no sound data, and waits for other members";
@@ -71,6 +73,8 @@ pub(crate) trait Helper: Send + Sync {
 
     /// Those of this member's own pleas.
     fn tickets(&self) -> &Tickets;
+
+    fn report(&self) -> Report;
 }
 
 /// Asks peers for help. An applicant has no IDs.
@@ -166,6 +170,18 @@ pub(crate) async fn listen_to(dialer: &Dialer, urls: &[String]) -> Heard {
     Heard::Silent
 }
 
+/// The report at the first of a member's URLs that answers. An etcd or an earlier release counts as `assumed`.
+pub(crate) async fn ask_for_report(dialer: &Dialer, urls: &[String], assumed: Report) -> Option<Report> {
+    for url in urls.iter().filter_map(|url| url.parse::<PeerUrl>().ok()) {
+        match get(dialer, &url, REPORT_PATH, 2 * LOOK_LIMIT).await {
+            Ok((_, body)) => return serde_json::from_slice(&body).ok(),
+            Err(RequestError::Refused { status: StatusCode::NOT_FOUND, .. }) => return Some(assumed),
+            Err(_) => {}
+        }
+    }
+    None
+}
+
 fn declined(error: RequestError) -> Declined {
     match error {
         RequestError::Refused { status: StatusCode::NOT_FOUND, .. } => {
@@ -183,6 +199,9 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>, remo
     if let (ticket::PATH, Some(helper)) = (request.uri().path(), &helper) {
         return helper.tickets().confirm(request.headers());
     }
+    if let (REPORT_PATH, Some(helper)) = (request.uri().path(), &helper) {
+        return Answer::ok("application/json", serde_json::to_vec(&helper.report()).expect("numbers"));
+    }
     let help = [Help::Rows, Help::Store, Help::Rejoin].into_iter().find(|help| help.path() == request.uri().path());
     let Some((help, helper)) = help.zip(helper) else {
         return Answer::refuse(StatusCode::NOT_FOUND, "404 page not found");
@@ -196,7 +215,14 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>, remo
     let Ok(body) = collect(shared, request.into_body(), MOST_QUESTION_BYTES).await else {
         return Answer::refuse(StatusCode::BAD_REQUEST, "error reading body");
     };
-    match helper.help(Plea { help, from, ticket, remote: remote.to_owned(), body }).await {
+    let plea = Plea { help, from, ticket, remote: remote.to_owned(), body };
+    let helping = async move { helper.help(plea).await };
+    let given = match help {
+        // An applicant that hangs up must not end its replacement between the removal and the addition.
+        Help::Rejoin => tokio::spawn(helping).await.unwrap_or_else(|error| Err(Declined::Later(error.to_string()))),
+        Help::Rows | Help::Store => helping.await,
+    };
+    match given {
         Ok(Given::Whole(bytes)) => Answer::ok("application/octet-stream", bytes),
         Ok(Given::Chunks(chunks)) => Response::new(Answer::Chunks(chunks)),
         Err(Declined::Never(why)) => Answer::refuse(StatusCode::NOT_IMPLEMENTED, &why),

@@ -35,6 +35,7 @@ use crate::api;
 use crate::auth::denied::Denials;
 use crate::auth::tokens::Tokens;
 use crate::auth::users::Users;
+use crate::cluster::departure::Departure;
 use crate::cluster::guard::GuardDriver;
 use crate::cluster::helper::{Aid, Rules};
 use crate::cluster::peer_handler::{PeerHandler, follow_membership};
@@ -89,6 +90,7 @@ pub(super) struct Running {
     pub transport: peer::Transport,
     pub peers: Arc<PeerHandler>,
     pub reconfigure: Arc<Reconfigure>,
+    pub departure: Arc<Departure>,
     pub backups: Option<Arc<Backups>>,
     pub archive: Option<Arc<Archiving>>,
     pub log: lockstep_core::wal::Reader,
@@ -217,7 +219,8 @@ impl Running {
             tick: Duration::from_millis(config.heartbeat_ms),
         });
         handler.set_reconfigure(&reconfigure);
-        let helper: Arc<dyn Helper> = Arc::new(Aid::new(reconfigure.clone(), rules(config)));
+        let departure = Departure::new(node.clone(), transport.clone());
+        let helper: Arc<dyn Helper> = Arc::new(Aid::new(reconfigure.clone(), departure.clone(), rules(config)));
         transport.set_helper(Arc::downgrade(&helper));
         let network: Arc<dyn Network> = Arc::new(transport.clone());
         let pace = Pace {
@@ -260,6 +263,7 @@ impl Running {
             threads,
             files,
             restart,
+            departure,
             _helper: helper,
         }
     }

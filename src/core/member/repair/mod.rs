@@ -11,8 +11,11 @@
 //! precheck what must hold before a member is removed
 //! files    what a repair keeps in the data directory
 //! ```
+//!
+//! [`departure`] decides whether a member may stop without ending the quorum.
 
 mod cause;
+pub mod departure;
 pub mod files;
 pub mod helper;
 pub mod patient;
