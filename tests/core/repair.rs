@@ -445,6 +445,13 @@ fn a_sponsor_replaces_only_a_member_that_is_gone() {
         (Applicant { token: Some("other".to_owned()), ..applicant(3) }, &[2], "--initial-cluster-token"),
         (Applicant { cluster_id: 8, ..damaged(3) }, &[2], "Refused"),
         (damaged(4), &[2, 3], "has been removed"),
+        (Applicant { is_wanted: true, ..damaged(4) }, &[2, 3], "PutAside"),
+        (Applicant { is_wanted: true, ..damaged(5) }, &[2, 3], "Refused"),
+        (
+            Applicant { is_wanted: true, is_sound: true, history: "1-3-0".parse().ok(), ..damaged(4) },
+            &[2, 3],
+            "history",
+        ),
         (applicant(5), &[2], "only 2 of the 3 voters"),
         (damaged(3), &[2], "PutAside"),
     ] {

@@ -91,6 +91,8 @@ pub struct Config {
     pub(crate) peer_relay: bool,
     pub(crate) auto_repair: bool,
     pub(crate) auto_rejoin: bool,
+    pub(crate) rejoin_incarnation: String,
+    pub(crate) bootstrap_beside_archive: bool,
     /// `--force-new-cluster-bump-amount`
     pub(crate) bump_amount: u64,
     pub force_new_cluster: bool,
@@ -364,6 +366,8 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
         peer_relay: flags.bool("peer-relay"),
         auto_repair: flags.bool("auto-repair"),
         auto_rejoin: flags.bool("auto-rejoin"),
+        rejoin_incarnation: flags.text("rejoin-incarnation").to_owned(),
+        bootstrap_beside_archive: flags.bool("bootstrap-beside-archive"),
         bump_amount: flags.u64("force-new-cluster-bump-amount"),
         force_new_cluster: flags.bool("force-new-cluster"),
         is_forced_once: false,

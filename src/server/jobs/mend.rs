@@ -27,6 +27,37 @@ use crate::telemetry::repairs::Repair;
 /// Starts the program again, so that it repairs this damage before its boot. Returns if that is not possible.
 pub(crate) type Restart = Arc<dyn Fn(Damage) + Send + Sync>;
 
+/// `--rejoin-incarnation`. A supervisor restarts a removed member at once, which is no sign that it wants it back.
+#[derive(Clone)]
+pub(crate) struct Incarnation {
+    pub files: Files,
+    pub id: String,
+}
+
+impl Incarnation {
+    /// Call this when the process is known to be a member.
+    pub(crate) async fn note(&self) {
+        let Incarnation { files, id } = self.clone();
+        if !id.is_empty()
+            && let Ok(Err(error)) = run_blocking(move || files.set_incarnation(&id)).await
+        {
+            warn!(%error, "failed to note --rejoin-incarnation; if this member is removed, it will add itself again");
+        }
+    }
+
+    /// For a member that finds itself removed. Does not return if it is wanted back.
+    pub(crate) fn rejoin_if_new(&self, restart: &Restart) {
+        if self.files.is_new_incarnation(&self.id) {
+            restart(wanted_back());
+        }
+    }
+}
+
+pub(crate) fn wanted_back() -> Damage {
+    let reason = "this member was removed, and is wanted back under a new --rejoin-incarnation".to_owned();
+    Damage { part: Part::Log, reason, is_old_copy: true }
+}
+
 /// Runs until the member stops. An embedded member has no `restart`.
 pub(crate) async fn run(node: Arc<Node>, transport: Transport, files: Files, restart: Option<Restart>) {
     let mut rounds = Rounds::new(restart.is_some());

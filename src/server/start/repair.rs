@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use lockstep_core::member::archive::catalog;
 use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::repair::files::{Damage, Files};
 use lockstep_core::member::repair::helper::{Help, later};
@@ -31,6 +32,7 @@ use crate::peer::repair::{Asker, Porch, Tickets, listen_to, show_presence};
 use crate::telemetry::Telemetry;
 use crate::telemetry::repairs::Repair;
 
+const ARCHIVE_PAUSE: Duration = Duration::from_secs(2);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Repairs<'a> {
@@ -123,11 +125,37 @@ impl Repairs<'_> {
                     verdict.map_or_else(Input::Declined, Input::Verdict)
                 }
                 Action::End(outcome) => {
+                    // Meanwhile, a peer may restore the archive, or be the one that has just begun it.
+                    if outcome == Ok(Outcome::Bootstrap)
+                        && let Err(reason) = self.check_archive().await
+                    {
+                        tell(&reason);
+                        self.pause(ARCHIVE_PAUSE, Delay::Peers(reason), &mut logged).await;
+                        input = Input::Due;
+                        continue;
+                    }
                     *self.waiting.lock() = None;
                     return self.finish(outcome?).await;
                 }
             };
         }
+    }
+
+    /// `--bootstrap-beside-archive=false`: the error says why no empty cluster may start.
+    pub(super) async fn check_archive(&self) -> Result<(), String> {
+        let Some(setup) = self.config.archive.clone().filter(|_| !self.config.bootstrap_beside_archive) else {
+            return Ok(());
+        };
+        let check = move || match catalog::timelines(&setup.open()?) {
+            Ok(timelines) if timelines.is_empty() => Ok(()),
+            Ok(_) => Err(format!(
+                "the archive {} has a cluster's data: restore it (Helm: startFromArchive.enabled=true), or begin anew \
+                 with another --archive-url",
+                setup.place
+            )),
+            Err(error) => Err(format!("cannot tell whether the archive {} has a cluster's data: {error}", setup.place)),
+        };
+        tokio::task::spawn_blocking(check).await.map_err(|error| error.to_string())?
     }
 
     /// The free space of the data directory that the log will not take at once.
@@ -201,6 +229,7 @@ impl Repairs<'_> {
             peer_urls: strings(&config.initial_advertise_peer_urls),
             token: (!config.joins).then(|| config.initial_cluster_token.clone()),
             nonce: random_seed(),
+            is_wanted: self.files.is_new_incarnation(&config.rejoin_incarnation),
             ..Applicant::default()
         };
         let members = initial_cluster::parse(initial_cluster).unwrap_or_default().into_iter();

@@ -6,6 +6,7 @@
 //! member/former.json    the peers that still have the history from before this member's restore
 //! member/damage.json    the last process has ended because of damage that a boot would not find
 //! member/diverged.json  the other members have lost writes that this one has
+//! member/run.json       the `--rejoin-incarnation` under which these files were last those of a member
 //! member/aside          exists while log and store are being put aside
 //! damaged/member/       what the last repair has put aside; `lockstepctl salvage` can read it
 //! ```
@@ -34,6 +35,7 @@ const DAMAGE_NAME: &str = "damage.json";
 const HISTORY_NAME: &str = "history.json";
 const FORMER_PATH: &str = "member/former.json";
 const DIVERGED_PATH: &str = "member/diverged.json";
+const INCARNATION_PATH: &str = "member/run.json";
 const MOVING_PATH: &str = "member/aside";
 const HEADROOM_BYTES: u64 = 128 << 20;
 const MOST_NOTE_BYTES: u64 = 1 << 20;
@@ -141,6 +143,15 @@ impl Files {
         self.wal_dir != WAL_DIR
             && Wal::exists(&*self.disk, WAL_DIR).unwrap_or(false)
             && !self.disk.exists(&format!("{WAL_DIR}/{HISTORY_NAME}")).unwrap_or(true)
+    }
+
+    /// Whether these files have not been a member's under this `--rejoin-incarnation`. An empty one is never new.
+    pub fn is_new_incarnation(&self, incarnation: &str) -> bool {
+        !incarnation.is_empty() && read::<String>(&*self.disk, INCARNATION_PATH).as_deref() != Some(incarnation)
+    }
+
+    pub fn set_incarnation(&self, incarnation: &str) -> io::Result<()> {
+        if self.is_new_incarnation(incarnation) { write(&*self.disk, INCARNATION_PATH, &incarnation) } else { Ok(()) }
     }
 
     pub fn damage(&self) -> Option<Damage> {
