@@ -16,8 +16,9 @@ use lockstep_proto::etcdserverpb::SnapshotResponse;
 use tokio::time::timeout_at;
 use tonic::Streaming;
 
+use super::archive::if_needed::why_not_new;
 use super::offline::wait_for;
-use crate::client::{Client, block_on, never, stream_error};
+use crate::client::{Client, Settings, block_on, never, stream_error};
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::file::Snapshot;
 use crate::offline::inspect::is_store;
@@ -26,7 +27,7 @@ use crate::offline::restore::summarized;
 use crate::offline::{Event, Request};
 use crate::output::Output;
 use crate::progress::Flow;
-use crate::{Context, Failure, code, missing, say_error};
+use crate::{Context, Failure, code, emit, missing, say_error};
 
 pub static STATUS_LONG: &str = "With --write-out=simple it is a line of comma-separated items:
 hash, revision, total keys, total size.
@@ -42,6 +43,8 @@ pub static RESTORE_FLAGS: &[Flag] = &[
     flag("bump-revision", Kind::Count, "0", "how much to increase the latest revision"),
     MARK_COMPACTED,
     MAP_SIZE,
+    flag("if-new-cluster", Kind::Bool, "false", "restore only the last member, and only if all --endpoints are empty"),
+    flag("wait", Kind::Duration, "20s", "with --if-new-cluster, how long to wait for the other members"),
 ];
 pub(super) const DATA_DIR: Flag =
     flag("data-dir", Kind::Text, "", "the directory to restore to ({name}.etcd by default)");
@@ -146,11 +149,20 @@ pub(super) fn warn_if_damaged(path: &Path) {
 
 pub fn restore(context: &mut Context) -> Result<(), Failure> {
     warn_moved(context, "restore");
+    let is_conditional = context.flags.bool("if-new-cluster");
+    if is_conditional && context.program == "etcdutl" {
+        return Err(Failure::new(code::BAD_ARGS, "--if-new-cluster needs --endpoints: run it as lockstepctl"));
+    }
+    let settings = is_conditional.then(|| Settings::read(context)).transpose()?;
     let flags = &context.flags;
     let [path] = flags.args.as_slice() else {
         return Err(Failure::new(code::BAD_ARGS, "snapshot restore requires exactly one argument"));
     };
     let request = request(flags, path)?;
+    if let Some(why) = settings.map(|settings| why_not_new(flags, &settings, &request)).transpose()?.flatten() {
+        emit(format!("Nothing to restore: {why}.\n").as_bytes());
+        return Ok(());
+    }
     wait_for(flags, &request.snapshot)?;
     let mut progress = RestoreProgress::default();
     let summary = summarized(&request, &mut |event| progress.report(&request, event)).map_err(failed)?;

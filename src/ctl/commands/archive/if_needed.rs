@@ -1,6 +1,7 @@
-//! `archive restore --if-needed`, for an init container. A member that has lost its volume must rejoin its cluster,
-//! whose other members may have writes that the archive lacks.
+//! `archive restore --if-needed` and `snapshot restore --if-new-cluster`, for an init container. A member that has lost
+//! its volume must rejoin its cluster, whose other members may have writes that the backup lacks.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -48,7 +49,7 @@ impl Leftovers {
         Ok(leftovers)
     }
 
-    /// After a restore, removes the notes, and names the data that stays.
+    /// Removes the notes, and names the data that stays.
     pub(super) fn discard(mut self) {
         let moved = Vec::from_iter(self.moved.drain(..).map(|(_, to)| to));
         moved.iter().for_each(|dir| remove_notes(dir));
@@ -79,33 +80,77 @@ pub(super) fn why_needless(flags: &Flags, settings: &Settings, request: &Request
         return Ok(Some(format!("{} has a member", data_dir.display())));
     }
     missing::disable();
-    let survivor = find_survivor(settings, Duration::from_nanos(flags.duration("wait").max(0) as u64))?;
-    // No server starts beside what an interrupted restore has left.
-    if survivor.is_some() && data_dir.join(boot::RESTORING_DIR).exists() {
-        let _leftovers = Leftovers::move_away(request)?;
-        drop(Unfinished::begin(data_dir, wal_dir.as_deref()).map_err(failed)?);
+    let survivor = find_survivor(settings, flags, None)?;
+    if survivor.is_some() {
+        remove_unfinished(request)?;
     }
     Ok(survivor.map(|url| format!("a member of a cluster answers at {url}")))
 }
 
-/// Asks until a member answers that has had a leader, or for `limit`: all pods may be starting at once.
-fn find_survivor(settings: &Settings, limit: Duration) -> Result<Option<&String>, Failure> {
+/// `None` if this member begins a new cluster. Only the last initial member does, once all others wait without data:
+/// a silent one may have writes that the snapshot lacks. The others join it by `--auto-rejoin`.
+pub(crate) fn why_not_new(flags: &Flags, settings: &Settings, request: &Request) -> Result<Option<String>, Failure> {
+    let Request { data_dir, wal_dir, initial_cluster, name, .. } = request;
+    let names = Vec::from_iter(initial_cluster.split(',').filter_map(|member| Some(member.split_once('=')?.0)));
+    let (members, urls) = (BTreeSet::from_iter(&names).len(), &settings.endpoints);
+    if !flags.changed("endpoints") || [urls.len(), BTreeSet::from_iter(urls).len()] != [members; 2] {
+        let text = "--if-new-cluster requires one client URL for each member of --initial-cluster as --endpoints";
+        return Err(Failure::new(code::BAD_ARGS, text));
+    }
+    let place = Place { data_dir: data_dir.clone(), wal_dir: wal_dir.clone() };
+    if place.has_files().map_err(failed)? {
+        return Ok(Some(format!("{} has a member", data_dir.display())));
+    }
+    remove_unfinished(request)?;
+    if let Some(last) = names.last().filter(|last| **last != name.as_str()) {
+        return Ok(Some(format!("only {last} restores, and this member joins it")));
+    }
+    missing::disable();
+    let survivor = find_survivor(settings, flags, Some(members.saturating_sub(1)))?;
+    if survivor.is_none() {
+        // A server that has waited here has left empty folders.
+        Leftovers::move_away(request)?.discard();
+    }
+    Ok(survivor.map(|url| format!("a member of a cluster answers at {url}")))
+}
+
+/// No server starts beside what an interrupted restore has left.
+fn remove_unfinished(request: &Request) -> Result<(), Failure> {
+    if request.data_dir.join(boot::RESTORING_DIR).exists() {
+        let _leftovers = Leftovers::move_away(request)?;
+        drop(Unfinished::begin(&request.data_dir, request.wal_dir.as_deref()).map_err(failed)?);
+    }
+    Ok(())
+}
+
+/// Asks until a member answers that has had a leader, or for `--wait`: all pods may be starting at once. With
+/// `witnesses`, silence proves nothing, and so many members must answer that they have no data.
+fn find_survivor<'a>(
+    settings: &'a Settings,
+    flags: &Flags,
+    witnesses: Option<usize>,
+) -> Result<Option<&'a String>, Failure> {
+    let limit = Duration::from_nanos(flags.duration("wait").max(0) as u64);
     let (began, mut stages) = (Instant::now(), Stages::default());
     loop {
         let answers = block_on(join_all(settings.endpoints.iter().map(|url| probe::ask(settings, url))));
-        let mut doubt = None;
+        let (mut doubt, mut empty) = (None, 0);
         for (url, answer) in settings.endpoints.iter().zip(answers) {
             match answer {
                 // This member has just been restored, too. A member with a leader tells its term only to its users.
-                Answer::Page(page) if !page.has_leader && page.last_term <= boot::restored_at(0).term => {}
-                Answer::Waiting(page) if !page.has_data() => {}
+                Answer::Page(page) if !page.has_leader && page.last_term <= boot::restored_at(0).term => empty += 1,
+                Answer::Waiting(page) if !page.has_data() => empty += 1,
                 Answer::Page(_) | Answer::Waiting(_) | Answer::Status { .. } => return Ok(Some(url)),
                 Answer::Unclear(why) => doubt = Some(format!("cannot tell whether a member runs at {url}: {why}")),
                 Answer::Silent(_) => {}
             }
         }
+        if witnesses.is_some_and(|needed| empty >= needed) {
+            return Ok(None);
+        }
         if began.elapsed() >= limit {
-            return doubt.map_or(Ok(None), |doubt| Err(failed(doubt)));
+            let silence = |needed| format!("only {empty} of {needed} other members answer, and the rest may have data");
+            return doubt.or(witnesses.map(silence)).map_or(Ok(None), |doubt| Err(failed(doubt)));
         }
         stages.count("s: waiting for members that are starting", began.elapsed().as_secs());
         std::thread::sleep(4 * PAUSE);

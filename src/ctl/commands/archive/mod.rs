@@ -3,7 +3,7 @@
 //! These commands read the bucket, and only `drill` needs a server. This file has the flags that they share.
 
 mod drill;
-mod if_needed;
+pub(super) mod if_needed;
 mod look;
 mod prune;
 mod restore;
