@@ -19,10 +19,14 @@ groups:
             majority of the members of {{ $labels.job }} runs, and whether {{ $labels.instance }} reaches them.
           runbook: docs/operating/alerts.md#noleader
 
+      # The second part counts the members that the cluster lists, since a pod without an address is no target.
       - alert: QuorumLost
         expr: >-
           sum by (job) (up{job=~"lockstep.*|etcd|kube-etcd"})
           <= count by (job) (up{job=~"lockstep.*|etcd|kube-etcd"}) / 2
+          or sum by (job) (up{job=~"lockstep.*|etcd|kube-etcd"})
+          <= max by (job) (sum by (job, instance) (etcd_network_known_peers)) / 2
+          unless max by (job) (etcd_server_has_leader) == 1
         for: 1m
         labels:
           severity: critical
@@ -45,6 +49,18 @@ groups:
             Prometheus cannot read the metrics of {{ $labels.instance }} in {{ $labels.job }}. Check whether the process
             runs, and read the end of its log.
           runbook: docs/operating/alerts.md#memberdown
+
+      - alert: MemberMissing
+        expr: max by (job) (sum by (job, instance) (etcd_network_known_peers)) - count by (job) (up) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A member has no target in Prometheus
+          description: >-
+            {{ $labels.job }} lists more members than Prometheus has targets, by {{ $value }}. Check for a pod that is
+            Pending, and for a member that was stopped for good but not removed.
+          runbook: docs/operating/alerts.md#membermissing
 
       # The second part leaves out members that are down, for which there is MemberDown, and those that were removed.
       - alert: PeerDisconnected

@@ -11,6 +11,7 @@ MEMBERS = ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]
 IDS = ["a1", "b2", "c3"]
 DAY_MINUTES = 24 * 60
 GIB = 1 << 30
+PENDING = "a pod without an address, which is no target"
 
 
 def calls(method, code, kind="unary"):
@@ -31,6 +32,7 @@ def healthy(at, step):
         "lockstep_version": "1",
         f'etcd_server_id{{server_id="{IDS[at]}"}}': "1",
         **{f'etcd_network_active_peers{{Local="{IDS[at]}",Remote="{peer}"}}': "1" for peer in IDS if peer != IDS[at]},
+        **{f'etcd_network_known_peers{{Local="{IDS[at]}",Remote="{peer}"}}': "1" for peer in IDS},
         # A member that was removed from the cluster: etcd exports the lost connection until it restarts.
         f'etcd_network_active_peers{{Local="{IDS[at]}",Remote="d4"}}': "0",
         "etcd_server_has_leader": "1",
@@ -95,6 +97,8 @@ CASES = [
     ({"MemberDown": 1}, 60, [None]),
     ({"QuorumLost": 1, "MemberDown": 2, "NoLeader": 1}, 60, [None, None, {"etcd_server_has_leader": "0"}]),
     ({"QuorumLost": 1, "MemberDown": 3}, 60, [None, None, None]),
+    ({"MemberMissing": 1}, 60, [{}, {}, PENDING]),
+    ({"QuorumLost": 1, "MemberMissing": 1, "NoLeader": 1}, 60, [{"etcd_server_has_leader": "0"}, PENDING, PENDING]),
     ({"PeerDisconnected": 1}, 7, [{'etcd_network_active_peers{Local="a1",Remote="b2"}': "0"}]),
     ({"PeerRelayed": 1}, 3, [{'lockstep_peer_relayed{To="b2",Via="c3"}': "1"}]),
     ({"FrequentLeaderChanges": 1}, 30, [{"etcd_server_leader_changes_seen_total": "0+0.4"}] * 3),
@@ -157,8 +161,10 @@ def test(expected, minutes, changes, step):
     other = 'job="node",instance="10.0.0.1:9100"'
     series = {f"{name}{{{other}}}": "1000" for name in ["process_open_fds", "process_max_fds"]}
     changes = changes + [{}] * (len(MEMBERS) - len(changes))
-    down = [peer for peer, change in zip(IDS, changes) if change is None]
+    down = [peer for peer, change in zip(IDS, changes) if change in (None, PENDING)]
     for at, (instance, change) in enumerate(zip(MEMBERS, changes)):
+        if change is PENDING:
+            continue
         own = {"up": "0"} if change is None else {**healthy(at, step), **change}
         for name, value in own.items():
             if "active_peers" in name and any(f'Remote="{peer}"' in name for peer in down):
