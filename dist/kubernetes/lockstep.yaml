@@ -26,8 +26,7 @@ spec:
     - {name: peer, port: 2380, targetPort: peer}
     - {name: metrics, port: 2381, targetPort: metrics}
 ---
-# The budget counts ready pods. A member that relays for another is ready, but cannot be spared: drain no node while the
-# alert PeerRelayed fires, or `lockstepctl doctor` reports a relay.
+# The budget counts ready pods. Of two members that depend on a relay, one is not ready.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -46,6 +45,7 @@ metadata:
 spec:
   serviceName: lockstep-members
   replicas: 3
+  minReadySeconds: 30 # for the DNS caches of clients
   podManagementPolicy: Parallel # a member is ready when a majority runs, so none can wait for the one before it
   selector:
     matchLabels: {app.kubernetes.io/name: lockstep}
@@ -55,7 +55,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false # a Service named etcd would set ETCD_ variables
-      terminationGracePeriodSeconds: 30 # a leader transfers its leadership before it stops: a few seconds
+      terminationGracePeriodSeconds: 3600 # the limit of preStop
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -106,6 +106,10 @@ spec:
               value: lockstep
             - name: ETCD_AUTO_REJOIN # a pod with an empty volume joins the cluster by itself
               value: "true"
+            - name: ETCD_REJOIN_INCARNATION # a removed member returns in a new pod, but not when its container restarts
+              valueFrom: {fieldRef: {fieldPath: metadata.uid}}
+            - name: ETCD_BOOTSTRAP_BESIDE_ARCHIVE # if you add ETCD_ARCHIVE_URL: no empty cluster beside its data
+              value: "false"
             - name: ETCD_AUTO_PROMOTE_LEARNERS # an added member votes as soon as it has the data
               value: "true"
             - name: ETCD_AUTO_COMPACTION_RETENTION # the history to keep, such as 1h; 0 keeps all
@@ -116,17 +120,22 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
+          lifecycle:
+            preStop: # a deleted pod serves until the others have a quorum without it
+              httpGet: {path: /lockstep/prestop, port: metrics}
           startupProbe: # no answer while the member opens a large store: up to 30 minutes
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 2
             failureThreshold: 900
+            terminationGracePeriodSeconds: 30
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10
             timeoutSeconds: 15
             failureThreshold: 8
+            terminationGracePeriodSeconds: 30
           readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
+            httpGet: {path: "/readyz?include=direct_links", port: metrics}
             periodSeconds: 2
             timeoutSeconds: 15
             failureThreshold: 5

@@ -1,8 +1,21 @@
 # docs/operating/helm.md explains these values. Where Bitnami's etcd chart has the same value, it has the same name.
 
-# The number of members. Change it with `helm upgrade`, which removes surplus members before their pods end.
-replicaCount: 3
+global:
+  imageRegistry: "" # replaces image.registry
+  imagePullSecrets: [] # beside image.pullSecrets
+  defaultStorageClass: "" # without persistence.storageClass. global.storageClass replaces both
+  compatibility:
+    openshift:
+      # auto: on OpenShift, leave out the user and group IDs 65532 and 1001. force: leave out all IDs. Or: disabled
+      adaptSecurityContext: auto
 
+# The number of members. When it falls, a job removes the surplus members. Their claims stay.
+replicaCount: 3
+preUpgradeJob:
+  enabled: true # false: run `lockstepctl member retain` yourself
+
+# A parent's default of bitnami/etcd, bitnamilegacy/etcd or milvusdb/etcd gives way to this repository, and so does
+# its tag, if that is latest or 3.x.
 image:
   registry: localhost
   repository: lockstep
@@ -25,7 +38,7 @@ autoDefrag: true
 auth:
   peer:
     secureTransport: true # cannot change after the installation
-    # Without a secret or an issuer, the chart generates a certificate, and keeps it over upgrades.
+    # Without a secret or an issuer, `helm install` generates a certificate for 100 years, and discards the CA's key.
     existingSecret: ""
     issuerRef: {} # of cert-manager: {name: …, kind: …}
     certFilename: tls.crt # the keys of existingSecret
@@ -42,8 +55,8 @@ auth:
     caFilename: ca.crt # "": the chart's jobs trust the CAs of the image
   rbac:
     create: false # creates the user root, and enables authentication
-    rootPassword: "" # generated if there is no secret either. A later change does not reach the cluster
-    existingSecret: ""
+    rootPassword: "" # up to 72 bytes; without a secret, `helm install` generates one. An existing root keeps its own
+    existingSecret: "" # the password must not end with a newline
     existingSecretPasswordKey: etcd-root-password
 
 archive:
@@ -58,7 +71,7 @@ archive:
   drill:
     enabled: true # with a URL
     schedule: "17 3 * * *"
-    wait: 30s # must be longer than the interval
+    wait: 30s # raised to twice the interval
     resources:
       requests: {cpu: 100m, memory: 256Mi}
 
@@ -67,13 +80,26 @@ startFromArchive:
   enabled: false
   extraArgs: [] # of `lockstepctl archive restore`, such as --to-revision=8
 
+# If all members are without data, the last one restores a snapshot of etcd or Lockstep, and the others join it.
+startFromSnapshot:
+  enabled: false
+  existingClaim: "" # all pods mount it, so on several nodes it must be ReadOnlyMany or ReadWriteMany
+  snapshotFilename: "" # in that claim. Without a claim: a path in extraVolumeMounts, which initContainers can fill
+  extraArgs: [] # of `lockstepctl snapshot restore`, such as --bump-revision=1000000000 and --mark-compacted
+
+# Converts the volumes that Bitnami's chart has left under the same name. It may stay on.
+adoptEtcdData: false
+# The way back. Stops the cluster: in the place of the StatefulSet, a job for each volume converts it for etcd.
+exportToEtcd: false
+
 metrics:
   podMonitor:
     enabled: false
     interval: 30s
     additionalLabels: {}
   prometheusRule:
-    enabled: false # the rules cover all clusters of a Prometheus: enable them in one release
+    enabled: false
+    onlyOwn: false # true leaves out the rules that cover all clusters of a Prometheus, if another release has them
     additionalLabels: {}
 
 networkPolicy:
@@ -94,11 +120,25 @@ persistence:
   accessModes: [ReadWriteOnce]
   size: 10Gi # the store of up to 2 GiB, its log, and space to defragment
 
-# The budget counts ready pods. A member that relays for another is ready, but cannot be spared: drain no node while the
-# alert PeerRelayed fires, or `lockstepctl doctor` reports a relay.
+# A deleted pod serves until the others have a quorum without it, but no longer than this.
+terminationGracePeriodSeconds: 3600
+minReadySeconds: 30 # for the DNS caches of clients. Not all versions of Kubernetes obey it for parallel pods
+updateStrategy: {} # {type: OnDelete} leaves the restarts to you
+
+# Fields that replace the chart's, such as {periodSeconds: 20}, or {enabled: false}.
+startupProbe: {}
+livenessProbe: {}
+readinessProbe: {} # rollouts and the disruption budget depend on it
+# Whole probes.
+customStartupProbe: {}
+customLivenessProbe: {}
+customReadinessProbe: {}
+
+# The budget counts ready pods. Of two members that depend on a relay, one is not ready.
 pdb:
   create: true
   maxUnavailable: 1
+  minAvailable: "" # replaces maxUnavailable
 
 serviceAccount:
   create: true
@@ -111,9 +151,14 @@ resources:
 podAntiAffinityPreset: soft # hard: never two members on one node
 affinity: {} # replaces the preset
 topologySpreadConstraints: [] # replaces the preference for different zones
+
+# For all pods, including those of jobs. So is the nodeAffinity of affinity.
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+runtimeClassName: ""
+schedulerName: ""
+hostAliases: []
 commonLabels: {}
 podLabels: {}
 podAnnotations: {}
@@ -132,7 +177,13 @@ containerSecurityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 
-# For the server, and for the containers that read the archive. Flags are set as ETCD_ variables.
+# For the server, and for the containers that read a backup. Flags are set as ETCD_ variables.
 extraEnvVars: []
+extraEnvVarsCM: "" # the name of a ConfigMap, for variables that the chart does not set
+extraEnvVarsSecret: ""
 extraVolumes: []
 extraVolumeMounts: []
+
+# For the members' pods, whose volume is called data. Both may contain templates.
+initContainers: [] # they run before a restore
+sidecars: []

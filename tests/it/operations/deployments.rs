@@ -1,6 +1,8 @@
 //! The deployments in `dist/`: the variables of their containers start real members, which form a cluster, and the
 //! paths of the probes answer. Needs no container program. The names of pods and services become ports of 127.0.0.1.
 
+mod pods;
+
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -111,6 +113,7 @@ fn pod_variables(container: &Value, name: &str) -> Variables {
         let value = match &entry["valueFrom"]["fieldRef"]["fieldPath"] {
             Value::Null => text(&entry["value"]),
             field if field == "metadata.namespace" => "store",
+            field if field == "metadata.uid" => "the first pod",
             field => {
                 assert_eq!(field, "metadata.name");
                 name

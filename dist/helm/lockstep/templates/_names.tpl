@@ -6,9 +6,13 @@
 
 {{/* At most 46 characters: the name of a CronJob may have 52, and that of the drill adds 6. */}}
 {{- define "lockstep.fullname" -}}
+{{ include "lockstep.uncutName" . | trunc 46 | trimSuffix "-" }}
+{{- end }}
+
+{{- define "lockstep.uncutName" -}}
 {{- $name := include "lockstep.name" . }}
 {{- $joined := contains $name .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $name) }}
-{{- .Values.fullnameOverride | default $joined | trunc 46 | trimSuffix "-" }}
+{{- .Values.fullnameOverride | default $joined }}
 {{- end }}
 
 {{/* Selects the members, and not the pods of jobs. */}}
@@ -47,7 +51,36 @@ labels:
 
 {{/* The settings of the claims, as the StatefulSet notes them for the checks of an upgrade. */}}
 {{- define "lockstep.persistence" -}}
-{{ .Values.persistence.enabled | ternary .Values.persistence (dict "enabled" false) | toJson }}
+{{- $own := pick .Values.persistence "enabled" "storageClass" "accessModes" "size" }}
+{{- $own.enabled | ternary $own (dict "enabled" false) | toJson }}
+{{- end }}
+
+{{/* An installed StatefulSet keeps its class: Kubernetes refuses a change, and 0.4.0 ignored the global values. */}}
+{{- define "lockstep.storageClass" -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "lockstep.fullname" .) }}
+{{- with dig "spec" "volumeClaimTemplates" list $installed | first }}
+{{- if hasKey .spec "storageClassName" }}{{ .spec.storageClassName | default "-" }}{{ end }}
+{{- else }}
+{{- $global := .Values.global | default dict }}
+{{- coalesce $global.storageClass .Values.persistence.storageClass $global.defaultStorageClass | default "" }}
+{{- end }}
+{{- end }}
+
+{{/* Empty under `helm template` and Argo CD. A cluster answers with a list, even if that has no items. */}}
+{{- define "lockstep.seesCluster" -}}
+{{ if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end }}
+{{- end }}
+
+{{- define "lockstep.adopts" -}}
+{{- if .Values.adoptEtcdData }}true{{ end }}
+{{- range .Values.extraEnvVars }}
+{{- if and (eq .name "ETCD_ADOPT_ETCD_DATA") (eq (toString .value) "true") }}true{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* Parent charts connect to service.port. */}}
+{{- define "lockstep.servicePort" -}}
+{{ .Values.service.port | default .Values.service.ports.client | int }}
 {{- end }}
 
 {{- define "lockstep.serviceHost" -}}

@@ -1,33 +1,80 @@
-{{/* What the pods of the members and of the jobs have in common. */}}
+{{/*
+What the pods of the members and of the jobs have in common. A value that 0.4.0 lacked needs its default in the
+templates, too: `helm upgrade --reuse-values` does not read the new values.yaml.
+*/}}
 
+{{/* The template of each pod. Takes the context and the component. Further fields of its spec may follow. */}}
 {{- define "lockstep.pod" -}}
-automountServiceAccountToken: false
-enableServiceLinks: false {{- /* a Service named etcd would set ETCD_ variables */}}
-{{- if .Values.podSecurityContext.enabled }}
-securityContext: {{- omit .Values.podSecurityContext "enabled" | toYaml | nindent 2 }}
+{{- $ := first . }}
+{{- $values := $.Values }}
+{{- $labels := set (include "lockstep.selector" $ | fromYaml) "app.kubernetes.io/component" (last .) }}
+{{- $isJob := ne (last .) "member" }}
+{{- if $isJob }}
+{{- $labels = set $labels (print (include "lockstep.fullname" $) "-client") "true" }}{{/* for the network policy */}}
 {{- end }}
-{{- with .Values.image.pullSecrets }}
-imagePullSecrets:
-  {{- range . }}
-  - name: {{ quote . }}
+{{- $labels = merge $labels ($values.podLabels | default dict) ($values.commonLabels | default dict) -}}
+metadata:
+  labels: {{- toYaml $labels | nindent 4 }}
+  {{- with $values.podAnnotations }}
+  annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
-{{- end }}
-{{- range $key, $value := pick .Values "nodeSelector" "tolerations" "priorityClassName" }}
-{{- if $value }}
-{{ $key }}: {{ toJson $value }}
-{{- end }}
-{{- end }}
+spec:
+  serviceAccountName: {{ include "lockstep.serviceAccount" $ | quote }}
+  automountServiceAccountToken: false
+  enableServiceLinks: false {{- /* a Service named etcd would set ETCD_ variables */}}
+  {{- include "lockstep.securityContext" (list $ $values.podSecurityContext) | nindent 2 }}
+  {{- $secrets := list }}
+  {{- $global := ($values.global).imagePullSecrets | default list }}
+  {{- range concat (kindIs "slice" $global | ternary $global (list $global)) ($values.image.pullSecrets | default list) }}
+  {{- $secrets = append $secrets (kindIs "map" . | ternary . (dict "name" .)) | uniq }}
+  {{- end }}
+  {{- $fields := pick $values "nodeSelector" "tolerations" "hostAliases" }}
+  {{- $fields = merge $fields (pick $values "priorityClassName" "runtimeClassName" "schedulerName") }}
+  {{- if $isJob }}
+  {{- $fields = set $fields "affinity" (pick ($values.affinity | default dict) "nodeAffinity") }}
+  restartPolicy: Never
+  {{- end }}
+  {{- range $key, $value := set $fields "imagePullSecrets" $secrets }}
+  {{- if $value }}
+  {{ $key }}: {{ toJson $value }}
+  {{- end }}
+  {{- end }}
 {{- end }}
 
 {{- define "lockstep.container" -}}
 {{- $image := .Values.image }}
-{{- $name := list $image.registry $image.repository | compact | join "/" }}
+{{- if regexMatch "(^|/)(bitnami|bitnamilegacy|milvusdb)/etcd$" (toString $image.repository) }}
+{{- if $image.digest }}
+{{- fail (printf "image.repository is %s, which has no Lockstep: set it beside image.digest" $image.repository) }}
+{{- end }}
+{{- $registry := eq (toString $image.registry) "docker.io" | ternary "localhost" $image.registry }}
+{{- $tag := regexMatch "^(latest$|v?3[.])" (toString $image.tag) | ternary "" $image.tag }}
+{{- $image = dict "registry" $registry "repository" "lockstep" "tag" $tag }}
+{{- end }}
+{{- $name := list ((.Values.global).imageRegistry | default $image.registry) $image.repository | compact | join "/" }}
 {{- $tag := printf ":%s" ($image.tag | default .Chart.AppVersion) -}}
 image: {{ print $name (empty $image.digest | ternary $tag (print "@" $image.digest)) | quote }}
-imagePullPolicy: {{ $image.pullPolicy }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
-{{- if .Values.containerSecurityContext.enabled }}
-securityContext: {{- omit .Values.containerSecurityContext "enabled" | toYaml | nindent 2 }}
+{{ include "lockstep.securityContext" (list . .Values.containerSecurityContext) }}
+{{- end }}
+
+{{/* Takes the context and the value. OpenShift assigns IDs from the namespace's range, and refuses others. */}}
+{{- define "lockstep.securityContext" -}}
+{{- $ := first . }}
+{{- if (last .).enabled }}
+{{- $context := omit (last .) "enabled" }}
+{{- $mode := ((($.Values.global).compatibility).openshift).adaptSecurityContext | default "auto" | toString }}
+{{- if not (has $mode (list "auto" "force" "disabled")) }}
+{{- fail "global.compatibility.openshift.adaptSecurityContext must be auto, force or disabled" }}
+{{- end }}
+{{- $isDetected := and (eq $mode "auto") ($.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
+{{- range $key, $id := pick $context "runAsUser" "runAsGroup" "fsGroup" }}
+{{- if or (eq $mode "force") (and $isDetected (has (int $id) (list 65532 1001))) }}
+{{- $context = omit $context $key }}
+{{- end }}
+{{- end -}}
+securityContext: {{ toJson $context }}
 {{- end }}
 {{- end }}
 
@@ -69,11 +116,8 @@ securityContext: {{- omit .Values.containerSecurityContext "enabled" | toYaml | 
 {{ .Values.auth.rbac.existingSecret | default (include "lockstep.fullname" .) }}
 {{- end }}
 
-{{/* The labels of a job's pod. Takes the context and the component. The last one passes the network policy. */}}
-{{- define "lockstep.jobLabels" -}}
-{{- $ := first . }}
-{{- $own := dict "app.kubernetes.io/component" (last .) (print (include "lockstep.fullname" $) "-client") "true" }}
-{{- include "lockstep.labels" $ | fromYaml | merge $own | toYaml }}
+{{- define "lockstep.passwordKey" -}}
+{{ .Values.auth.rbac.existingSecretPasswordKey | default "etcd-root-password" }}
 {{- end }}
 
 {{- define "lockstep.clientTlsEnv" -}}
@@ -99,7 +143,7 @@ securityContext: {{- omit .Values.containerSecurityContext "enabled" | toYaml | 
   valueFrom:
     secretKeyRef:
       name: {{ include "lockstep.passwordSecret" $ | quote }}
-      key: {{ quote $auth.rbac.existingSecretPasswordKey }}
+      key: {{ include "lockstep.passwordKey" $ | quote }}
 {{- end }}
 {{- end }}
 
@@ -120,9 +164,16 @@ securityContext: {{- omit .Values.containerSecurityContext "enabled" | toYaml | 
 {{- end }}
 {{- end }}
 
-{{- define "lockstep.archiveEnvFrom" -}}
-{{- with .Values.archive.existingSecret -}}
-envFrom: [{secretRef: {name: {{ quote . }}}}]
+{{- define "lockstep.envFrom" -}}
+{{- $sources := list }}
+{{- with .Values.extraEnvVarsCM }}
+{{- $sources = append $sources (dict "configMapRef" (dict "name" .)) }}
+{{- end }}
+{{- range list .Values.extraEnvVarsSecret .Values.archive.existingSecret | compact }}
+{{- $sources = append $sources (dict "secretRef" (dict "name" .)) }}
+{{- end }}
+{{- with $sources -}}
+envFrom: {{ toJson . }}
 {{- end }}
 {{- end }}
 

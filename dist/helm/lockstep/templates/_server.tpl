@@ -8,8 +8,8 @@
   "ETCD_LISTEN_METRICS_URLS" "http://0.0.0.0:2381"
   "ETCD_AUTO_REJOIN" true
   "ETCD_AUTO_DEFRAG" $values.autoDefrag
-  "ETCD_AUTO_COMPACTION_MODE" $values.autoCompactionMode
-  "ETCD_AUTO_COMPACTION_RETENTION" ($values.autoCompactionRetention | toJson | trimAll "\"")
+  "ETCD_AUTO_COMPACTION_MODE" ($values.autoCompactionMode | default "periodic")
+  "ETCD_AUTO_COMPACTION_RETENTION" ($values.autoCompactionRetention | default 0 | toJson | trimAll "\"")
   "ETCD_LOG_LEVEL" $values.logLevel }}
 
 {{- /* A peer's certificate must be valid for the pods of this release. That replaces the check of the peer's address,
@@ -38,6 +38,7 @@ which fails while reverse DNS does not know a new pod. */}}
 {{- if $values.archive.url }}
 {{- $env = merge $env (dict
   "ETCD_ARCHIVE_URL" $values.archive.url
+  "ETCD_BOOTSTRAP_BESIDE_ARCHIVE" false
   "ETCD_ARCHIVE_INTERVAL" $values.archive.interval
   "ETCD_ARCHIVE_RETENTION" $values.archive.retention
   "ETCD_ARCHIVE_INSTANCE_CREDENTIALS" $values.archive.instanceCredentials) }}
@@ -46,10 +47,58 @@ which fails while reverse DNS does not know a new pod. */}}
 {{- end }}
 {{- end }}
 
+{{- if $values.adoptEtcdData }}
+{{- $env = set $env "ETCD_ADOPT_ETCD_DATA" true }}
+{{- end }}
+
 {{- range $values.extraEnvVars }}
 {{- $env = unset $env .name }}
 {{- end }}
+- name: ETCD_REJOIN_INCARNATION # a removed member returns in a new pod, but not when its container restarts
+  valueFrom: {fieldRef: {fieldPath: metadata.uid}}
 {{- range $name, $value := $env }}
 - {name: {{ $name }}, value: {{ quote $value }}}
 {{- end }}
+{{- end }}
+
+{{/* A member that hangs cannot answer preStop, so the probes that restart it have a short grace period. */}}
+{{- define "lockstep.defaultProbes" -}}
+startup: # no answer while the member opens a large store: up to 30 minutes
+  httpGet: {path: /livez, port: metrics}
+  periodSeconds: 2
+  failureThreshold: 900
+  terminationGracePeriodSeconds: 30
+liveness:
+  httpGet: {path: /livez, port: metrics}
+  periodSeconds: 10
+  timeoutSeconds: 15
+  failureThreshold: 8
+  terminationGracePeriodSeconds: 30
+readiness: # a single member with a damaged row still serves its other keys
+  httpGet: {path: "/readyz?include=direct_links&exclude_alone=store_intact", port: metrics}
+  periodSeconds: 2
+  timeoutSeconds: 15
+  failureThreshold: 5
+{{- end }}
+
+{{- define "lockstep.probes" -}}
+{{- range $kind, $default := include "lockstep.defaultProbes" . | fromYaml }}
+{{- $given := get $.Values (print $kind "Probe") | default dict }}
+{{- $custom := get $.Values (print "custom" (title $kind) "Probe") }}
+{{- if $custom }}
+{{ $kind }}Probe: {{- merge dict $custom (pick $default "terminationGracePeriodSeconds") | toYaml | nindent 2 }}
+{{- else if dig "enabled" true $given }}
+{{ $kind }}Probe: {{- merge (omit $given "enabled") $default | toYaml | nindent 2 }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a duration such as 1m30s. */}}
+{{- define "lockstep.milliseconds" }}
+{{- $sum := 0.0 }}
+{{- range regexFindAll "[0-9.]+[a-z]+" (toString .) -1 }}
+{{- $unit := regexFind "[a-z]+" . }}
+{{- $sum = get (dict "ms" 1 "s" 1000 "m" 60000 "h" 3600000) $unit | mulf (trimSuffix $unit .) | addf $sum }}
+{{- end }}
+{{- int64 $sum }}
 {{- end }}

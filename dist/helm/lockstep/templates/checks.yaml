@@ -17,10 +17,17 @@
 {{- if and $auth.client.enableAuthentication (not $auth.client.caFilename) }}
 {{- fail "auth.client.enableAuthentication needs the CA of the clients: set auth.client.caFilename" }}
 {{- end }}
-{{- if and (or $auth.rbac.rootPassword $auth.rbac.existingSecret) (not $auth.rbac.create) }}
-{{- fail "auth.rbac has a password, but authentication is off: set auth.rbac.create=true" }}
+{{- if and (or $auth.rbac.rootPassword $auth.rbac.existingSecret $auth.rbac.enabled) (not $auth.rbac.create) }}
+{{- fail "auth.rbac has settings, but authentication is off: set auth.rbac.create=true" }}
 {{- end }}
-{{- if and $auth.rbac.create (not $auth.peer.secureTransport) }}
+{{- if and (gt ($auth.rbac.rootPassword | default "" | len) 72) (not $auth.rbac.existingSecret) }}
+{{- fail "auth.rbac.rootPassword has more than 72 bytes, the limit of bcrypt" }}
+{{- end }}
+{{- if and $auth.peer.existingSecret (not $auth.peer.caFilename) }}
+{{- fail "auth.peer.existingSecret needs the CA of the peers: set auth.peer.caFilename" }}
+{{- end }}
+{{- /* Adopted members keep the peer URLs that they have. */}}
+{{- if and $auth.rbac.create (not $auth.peer.secureTransport) (not (include "lockstep.adopts" .)) }}
 {{- fail "auth.rbac.create needs auth.peer.secureTransport: with users, no member rejoins without a peer certificate" }}
 {{- end }}
 
@@ -32,6 +39,40 @@
 {{- fail "the drill and startFromArchive need the private key: set archive.identitySecret, or switch them off" }}
 {{- end }}
 
+{{- if $archive.url }}
+{{- if lt (include "lockstep.milliseconds" $archive.interval | int64) 10 }}
+{{- fail "archive.interval must be at least 10ms" }}
+{{- end }}
+{{- if regexMatch "^(file://)?/var/lib/lockstep/data(/|$)" $archive.url }}
+{{- fail "archive.url lies within the data directory, and would be lost with it" }}
+{{- end }}
+{{- end }}
+
+{{- $snapshot := .Values.startFromSnapshot | default dict }}
+{{- if $snapshot.enabled }}
+{{- $file := $snapshot.snapshotFilename | default "" }}
+{{- if not (and $file (or $snapshot.existingClaim (isAbs $file))) }}
+{{- fail "startFromSnapshot needs snapshotFilename: a file in existingClaim, or an absolute path" }}
+{{- end }}
+{{- if .Values.startFromArchive.enabled }}
+{{- fail "startFromSnapshot and startFromArchive exclude each other" }}
+{{- end }}
+{{- end }}
+
+{{- if and (or .Values.adoptEtcdData .Values.exportToEtcd) (not .Values.persistence.enabled) }}
+{{- fail "adoptEtcdData and exportToEtcd need persistence.enabled" }}
+{{- end }}
+{{- if and .Values.adoptEtcdData (gt (include "lockstep.uncutName" . | len) 46) }}
+{{- fail "adoptEtcdData cannot find the claims of a name with more than 46 characters: use startFromSnapshot" }}
+{{- end }}
+{{- if not (has (int .Values.service.ports.client) (list 2379 (include "lockstep.servicePort" . | int))) }}
+{{- fail "service.port and service.ports.client differ: make them equal" }}
+{{- end }}
+{{- $metrics := .Values.metrics }}
+{{- if and $metrics.prometheusRule.onlyOwn (not $metrics.podMonitor.enabled) }}
+{{- fail "metrics.prometheusRule.onlyOwn needs metrics.podMonitor.enabled" }}
+{{- end }}
+
 {{- /* All pods get the same variables. With these, each would take another's place or start a cluster of its own. */}}
 {{- $identity := include "lockstep.memberEnv" . | fromYamlArray }}
 {{- range $extra := .Values.extraEnvVars }}
@@ -40,31 +81,12 @@
 {{- fail (printf "extraEnvVars cannot have %s: the chart sets it for each member" .name) }}
 {{- end }}
 {{- end }}
-{{- if and (eq .name "ETCD_FORCE_NEW_CLUSTER") (gt (int $.Values.replicaCount) 1) }}
-{{- fail "ETCD_FORCE_NEW_CLUSTER would split the cluster: use `lockstepctl cluster recover`" }}
+{{- $isRolledOut := ne (($.Values.updateStrategy).type | toString) "OnDelete" }}
+{{- if and (eq .name "ETCD_FORCE_NEW_CLUSTER") (gt (int $.Values.replicaCount) 1) $isRolledOut }}
+{{- $advice := "keep replicaCount, set updateStrategy.type=OnDelete, and delete only the pod with the newest data" }}
+{{- fail (print "ETCD_FORCE_NEW_CLUSTER would split the cluster: use `lockstepctl cluster recover`. Or " $advice) }}
 {{- end }}
+{{- if and (eq .name "ETCD_AUTO_REJOIN") (ne (toString .value) "true") $snapshot.enabled }}
+{{- fail "startFromSnapshot needs ETCD_AUTO_REJOIN: without it, the other members start an empty cluster" }}
 {{- end }}
-
-{{- /* Under another name, Helm would delete the cluster and start an empty one. Kubernetes refuses other claims, but
-only after the hooks have removed members. */}}
-{{- $name := include "lockstep.fullname" . }}
-{{- range lookup "apps/v1" "StatefulSet" .Release.Namespace "" | dig "items" list }}
-{{- $noted := .metadata.annotations | default dict }}
-{{- $isOfRelease := eq (get $noted "meta.helm.sh/release-name") $.Release.Name }}
-{{- if and $isOfRelease (eq (get $noted "lockstep/chart-path") $.Template.BasePath) }}
-{{- if ne .metadata.name $name }}
-{{- $advice := "keep nameOverride and fullnameOverride as they were" }}
-{{- fail (printf "the cluster is called %s, and %s would be an empty one: %s" .metadata.name $name $advice) }}
-{{- end }}
-{{- if ne (get $noted "lockstep/persistence") (include "lockstep.persistence" $) }}
-{{- fail (printf "persistence cannot change in an upgrade: keep it as %s" (get $noted "lockstep/persistence")) }}
-{{- end }}
-{{- end }}
-{{- end }}
-
-{{- $installed := include "lockstep.installedCluster" . | splitList "," | first }}
-{{- $wanted := include "lockstep.initialCluster" . | splitList "," | first }}
-{{- if and $installed (ne $installed $wanted) }}
-{{- $advice := "keep auth.peer.secureTransport and clusterDomain as they were" }}
-{{- fail (printf "the cluster has stored the member %s, which cannot become %s: %s" $installed $wanted $advice) }}
 {{- end }}

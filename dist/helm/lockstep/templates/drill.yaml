@@ -1,5 +1,7 @@
 {{- if and .Values.archive.url .Values.archive.drill.enabled }}
-{{- $drill := .Values.archive.drill -}}
+{{- $drill := .Values.archive.drill }}
+{{- $least := include "lockstep.milliseconds" .Values.archive.interval | mul 2 }}
+{{- $isEnough := ge (include "lockstep.milliseconds" $drill.wait | int64) $least -}}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -11,20 +13,15 @@ spec:
     spec:
       backoffLimit: 1
       template:
-        metadata:
-          labels: {{- include "lockstep.jobLabels" (list . "drill") | nindent 12 }}
-        spec:
-          {{- include "lockstep.pod" . | nindent 10 }}
-          serviceAccountName: {{ include "lockstep.serviceAccount" . | quote }}
-          restartPolicy: Never
+        {{- include "lockstep.pod" (list . "drill") | nindent 8 }}
           containers:
             - name: drill
               {{- include "lockstep.container" . | nindent 14 }}
               command: [lockstepctl, archive, drill]
               args:
                 {{- include "lockstep.archiveArgs" . | nindent 16 }}
-                - --wait={{ $drill.wait }}
-              {{- include "lockstep.archiveEnvFrom" . | nindent 14 }}
+                - --wait={{ $isEnough | ternary $drill.wait (printf "%ds" (div (add $least 999) 1000)) }}
+              {{- include "lockstep.envFrom" . | nindent 14 }}
               env:
                 {{- include "lockstep.clientEnv" (list . .Values.replicaCount) | nindent 16 }}
                 {{- include "lockstep.items" .Values.extraEnvVars | nindent 16 }}

@@ -1,5 +1,8 @@
 {{- $name := include "lockstep.fullname" . }}
-{{- $auth := .Values.auth -}}
+{{- $auth := .Values.auth }}
+{{- $snapshot := .Values.startFromSnapshot | default dict }}
+{{- $snapshotClaim := and $snapshot.enabled $snapshot.existingClaim }}
+{{- $restores := or .Values.startFromArchive.enabled $snapshot.enabled -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -7,32 +10,32 @@ metadata:
 data:
   initial-cluster: {{ include "lockstep.initialCluster" . }}
   endpoints: {{ include "lockstep.endpoints" (list . .Values.replicaCount) }}
+  replicas-{{ int .Values.replicaCount }}: "true" # see scaling.yaml
+{{- if not .Values.exportToEtcd }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "lockstep.metadata" (list . "") | nindent 2 }}
-  annotations: # for checks.yaml. The path tells apart several clusters of one parent chart
+  annotations: # for installed.yaml. The path tells apart several clusters of one parent chart
     lockstep/chart-path: {{ quote .Template.BasePath }}
     lockstep/persistence: {{ include "lockstep.persistence" . | quote }}
 spec:
   serviceName: {{ $name }}-headless
   replicas: {{ int .Values.replicaCount }}
+  minReadySeconds: {{ hasKey .Values "minReadySeconds" | ternary .Values.minReadySeconds 30 | int }}
+  {{- /* Without the partition, a deleted pod could return with the former template. */}}
+  {{- $strategy := .Values.updateStrategy | default dict }}
+  {{- if ne (toString $strategy.type) "OnDelete" }}
+  {{- $strategy = merge dict $strategy (dict "type" "RollingUpdate" "rollingUpdate" (dict "partition" 0)) }}
+  {{- end }}
+  updateStrategy: {{ toJson $strategy }}
   podManagementPolicy: Parallel # a member is ready when a majority runs, so none can wait for the one before it
   selector:
     matchLabels: {{- include "lockstep.selector" . | nindent 6 }}
   template:
-    metadata:
-      {{- $labels := include "lockstep.selector" . | fromYaml }}
-      {{- $labels = merge $labels (.Values.podLabels | default dict) (.Values.commonLabels | default dict) }}
-      labels: {{- toYaml $labels | nindent 8 }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
-      {{- end }}
-    spec:
-      {{- include "lockstep.pod" . | nindent 6 }}
-      serviceAccountName: {{ include "lockstep.serviceAccount" . | quote }}
-      terminationGracePeriodSeconds: 30 # a leader transfers its leadership before it stops: a few seconds
+    {{- include "lockstep.pod" (list . "member") | nindent 4 }}
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 3600 | int }}
       {{- $members := dict "matchLabels" (include "lockstep.selector" . | fromYaml) }}
       {{- $node := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $members }}
       {{- if .Values.affinity }}
@@ -55,20 +58,32 @@ spec:
           whenUnsatisfiable: ScheduleAnyway # nodes without zones are accepted
           labelSelector: {{ toJson $members }}
         {{- end }}
-      {{- if .Values.startFromArchive.enabled }}
+      {{- if or $restores .Values.initContainers }}
       initContainers:
+      {{- end }}
+      {{- with .Values.initContainers }}
+        {{- tpl (toYaml .) $ | nindent 8 }}
+      {{- end }}
+      {{- if $restores }}
         - name: restore
           {{- include "lockstep.container" . | nindent 10 }}
-          command: [lockstepctl, archive, restore, --if-needed]
+          {{- if $snapshot.enabled }}
+          command: [lockstepctl, snapshot, restore, --if-new-cluster, --wait=2m]
+          args:
+            - {{ print (empty $snapshotClaim | ternary "" "/etc/lockstep/seed/") $snapshot.snapshotFilename | quote }}
+          {{- else }}
+          command: [lockstepctl, archive, restore, --if-needed, --wait=40s] # longer than DNS is cached
           args:
             {{- include "lockstep.archiveArgs" . | nindent 12 }}
+          {{- end }}
             - --name=$(ETCD_NAME)
             - --data-dir=$(ETCD_DATA_DIR)
             - --initial-advertise-peer-urls=$(ETCD_INITIAL_ADVERTISE_PEER_URLS)
             - --initial-cluster=$(ETCD_INITIAL_CLUSTER)
             - --initial-cluster-token=$(ETCD_INITIAL_CLUSTER_TOKEN)
-            {{- include "lockstep.items" .Values.startFromArchive.extraArgs | nindent 12 }}
-          {{- include "lockstep.archiveEnvFrom" . | nindent 10 }}
+            {{- $source := empty $snapshot.enabled | ternary .Values.startFromArchive $snapshot }}
+            {{- include "lockstep.items" $source.extraArgs | nindent 12 }}
+          {{- include "lockstep.envFrom" . | nindent 10 }}
           env:
             {{- include "lockstep.memberEnv" . | nindent 12 }}
             - name: ETCDCTL_ENDPOINTS # nothing is restored if one of them serves clients
@@ -79,6 +94,9 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/lockstep}
             {{- include "lockstep.clientMount" . | nindent 12 }}
+            {{- if $snapshotClaim }}
+            - {name: snapshot, mountPath: /etc/lockstep/seed, readOnly: true}
+            {{- end }}
             {{- include "lockstep.archiveMounts" . | nindent 12 }}
       {{- end }}
       containers:
@@ -88,7 +106,7 @@ spec:
           {{- if $auth.rbac.create }}
           args: [--root-password-file=/etc/lockstep/password/password]
           {{- end }}
-          {{- include "lockstep.archiveEnvFrom" . | nindent 10 }}
+          {{- include "lockstep.envFrom" . | nindent 10 }}
           env:
             {{- include "lockstep.memberEnv" . | nindent 12 }}
             {{- include "lockstep.serverEnv" . | nindent 12 }}
@@ -97,24 +115,10 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          startupProbe: # no answer while the member opens a large store: up to 30 minutes
-            httpGet: {path: /livez, port: metrics}
-            periodSeconds: 2
-            failureThreshold: 900
-          livenessProbe:
-            httpGet: {path: /livez, port: metrics}
-            periodSeconds: 10
-            timeoutSeconds: 15
-            failureThreshold: 8
-          {{- /* A single member with a damaged row still serves its other keys. An upgrade that scales down to one
-          member leaves the probe to the next upgrade: a change would restart that member. */}}
-          {{- $wasSingle := include "lockstep.installedCluster" . | contains "," | not }}
-          {{- $isSingle := and $wasSingle (eq (int .Values.replicaCount) 1) }}
-          readinessProbe:
-            httpGet: {path: {{ $isSingle | ternary (quote "/readyz?exclude=store_intact") "/readyz" }}, port: metrics}
-            periodSeconds: 2
-            timeoutSeconds: 15
-            failureThreshold: 5
+          lifecycle:
+            preStop: # a deleted pod serves until the others have a quorum without it
+              httpGet: {path: /lockstep/prestop, port: metrics}
+          {{- include "lockstep.probes" . | indent 10 }}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/lockstep}
@@ -126,6 +130,9 @@ spec:
             {{- end }}
             {{- include "lockstep.clientMount" . | nindent 12 }}
             {{- include "lockstep.items" .Values.extraVolumeMounts | nindent 12 }}
+        {{- with .Values.sidecars }}
+        {{- tpl (toYaml .) $ | nindent 8 }}
+        {{- end }}
       volumes:
         {{- include "lockstep.tlsVolume" (list . "peer") | nindent 8 }}
         {{- include "lockstep.tlsVolume" (list . "client") | nindent 8 }}
@@ -133,9 +140,12 @@ spec:
         - name: password
           secret:
             secretName: {{ include "lockstep.passwordSecret" . | quote }}
-            items: [{key: {{ quote $auth.rbac.existingSecretPasswordKey }}, path: password}]
+            items: [{key: {{ include "lockstep.passwordKey" . | quote }}, path: password}]
         {{- end }}
-        {{- if .Values.startFromArchive.enabled }}
+        {{- with $snapshotClaim }}
+        - {name: snapshot, persistentVolumeClaim: {claimName: {{ quote . }}, readOnly: true}}
+        {{- end }}
+        {{- if $restores }}
         {{- include "lockstep.archiveVolumes" . | nindent 8 }}
         {{- end }}
         {{- include "lockstep.items" .Values.extraVolumes | nindent 8 }}
@@ -150,7 +160,7 @@ spec:
         name: data
       spec:
         accessModes: {{ toJson .accessModes }}
-        {{- with .storageClass }}
+        {{- with include "lockstep.storageClass" $ }}
         storageClassName: {{ eq . "-" | ternary "" . | quote }}
         {{- end }}
         resources:
@@ -158,6 +168,7 @@ spec:
             storage: {{ quote .size }}
   {{- end }}
   {{- end }}
+{{- end }}
 {{- if .Values.pdb.create }}
 ---
 apiVersion: policy/v1
@@ -165,7 +176,11 @@ kind: PodDisruptionBudget
 metadata:
   {{- include "lockstep.metadata" (list . "") | nindent 2 }}
 spec:
-  maxUnavailable: {{ .Values.pdb.maxUnavailable }}
+  {{- with .Values.pdb.minAvailable }}
+  minAvailable: {{ . }}
+  {{- else }}
+  maxUnavailable: {{ toString .Values.pdb.maxUnavailable | trimPrefix "<nil>" | default 1 }}
+  {{- end }}
   selector:
     matchLabels: {{- include "lockstep.selector" . | nindent 6 }}
 {{- end }}

@@ -1,4 +1,5 @@
 {{- $metrics := .Values.metrics }}
+{{- $job := printf "lockstep/%s/%s" .Release.Namespace (include "lockstep.fullname" .) }}
 {{- if $metrics.podMonitor.enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1
@@ -15,7 +16,7 @@ spec:
       relabelings: # the alerts need a job for each cluster whose name begins with lockstep, and stable instances
         - action: replace
           targetLabel: job
-          replacement: lockstep/{{ .Release.Namespace }}/{{ include "lockstep.fullname" . }}
+          replacement: {{ $job }}
         - action: replace
           targetLabel: instance
           sourceLabels: [__meta_kubernetes_pod_name]
@@ -28,5 +29,23 @@ metadata:
   {{- include "lockstep.metadata" (list . "") | nindent 2 }}
     {{- include "lockstep.items" $metrics.prometheusRule.additionalLabels | nindent 4 }}
 spec:
-  {{- .Files.Get "files/alerts.yaml" | fromYaml | toYaml | nindent 2 }}
+  groups:
+    {{- if not $metrics.prometheusRule.onlyOwn }}
+    {{- /* A copy of dist/monitoring/alerts.yaml: a link would not survive a copy of the chart. */}}
+    {{- (.Files.Get "files/alerts.yaml" | fromYaml).groups | toYaml | nindent 4 }}
+    {{- end }}
+    {{- if $metrics.podMonitor.enabled }}
+    - name: {{ $job }}
+      rules:
+        - alert: ReplicasMissing
+          expr: (sum(etcd_server_has_leader{job="{{ $job }}"}) or vector(0)) < {{ int .Values.replicaCount }}
+          for: 10m
+          labels: {severity: warning, job: {{ $job }}}
+          annotations:
+            summary: Fewer members serve than replicaCount asks for
+            description: >-
+              Only {{ "{{ $value }}" }} of the {{ int .Values.replicaCount }} members of {{ $job }} report a leader.
+              Check for pods that are Pending or not ready.
+            runbook: docs/operating/alerts.md#membermissing
+    {{- end }}
 {{- end }}

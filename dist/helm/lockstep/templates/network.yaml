@@ -7,7 +7,7 @@ spec:
   type: {{ .Values.service.type }}
   selector: {{- include "lockstep.selector" . | nindent 4 }}
   ports:
-    - {name: client, port: {{ int .Values.service.ports.client }}, targetPort: client}
+    - {name: client, port: {{ include "lockstep.servicePort" . }}, targetPort: client}
 ---
 apiVersion: v1
 kind: Service

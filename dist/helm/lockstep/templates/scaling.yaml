@@ -1,91 +1,80 @@
 {{- /*
-The hooks that make the cluster smaller. New members need none: they add themselves.
+The job that makes the cluster smaller: it removes the surplus members, so that the rest keeps its quorum. Their claims
+stay. New members need no job: they add themselves, and put the files of a removed member aside.
 
-A job removes the surplus members before their pods end, so that the rest keeps its quorum. A removed member stays out
-as long as it has its directory, so its claim is deleted then. The StatefulSet's `whenScaled: Delete` would do that too,
-but it would also delete all data at `kubectl scale --replicas=0`.
+An upgrade has the job only if it needs it, so that it can repair a cluster that is down. A rollback runs the hooks that
+were rendered for its target, when the later size was unknown, so it always has the job.
 
-An upgrade has hooks only if it needs them, so that it can repair a cluster that is down. A rollback runs the hooks that
-were rendered for its target, when the later size was unknown. So it always has the job, and deletes no claims: the next
-upgrade that needs their names does that.
+So has each rendering without a cluster. It may be the first one, so the job runs beside the change, and preStop keeps
+the pods that the quorum needs until then. The job cannot start once the ConfigMap has another size.
 */}}
 {{- $name := include "lockstep.fullname" . }}
 {{- $wanted := int .Values.replicaCount }}
 {{- $listed := include "lockstep.installedCluster" . | splitList "," | compact | len }}
 {{- $pods := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 }}
-{{- $installed := max $listed $pods | int }}
-{{- $kept := min $installed $wanted | int }}
+{{- $isBlind := include "lockstep.seesCluster" . | empty }}
 
-{{- $claims := list }}
-{{- if and .Release.IsUpgrade $installed }}
-{{- range untilStep $kept (max $installed $wanted | int) 1 }}
-{{- $claim := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name .) }}
-{{- $isOurs := eq (dig "metadata" "labels" "app.kubernetes.io/instance" "" $claim) $.Release.Name }}
-{{- if and $isOurs (not $claim.metadata.deletionTimestamp) }}
-{{- $claims = append $claims $claim }}
+{{- $events := $isBlind | ternary list (list "rollback") }}
+{{- if or $isBlind (lt $wanted (max $listed $pods)) }}
+{{- $events = append $events "upgrade" }}
 {{- end }}
-{{- end }}
+{{- if or .Values.exportToEtcd (not (.Values.preUpgradeJob | default dict | dig "enabled" true)) }}
+{{- $events = list }}
 {{- end }}
 
-{{- $jobs := dict "rollback" $wanted }}
-{{- if or $claims (lt $wanted $installed) }}
-{{- $jobs = set $jobs "upgrade" $kept }}
-{{- end }}
-
-{{- range $event, $count := $jobs }}
+{{- range $event := $events }}
+{{- $template := include "lockstep.scalingPod" (list $ $isBlind) }}
+{{- /* `kubectl apply` cannot change a job. */}}
+{{- $suffix := $isBlind | ternary (sha256sum $template | trunc 8 | print "-retain-") (print "-pre-" $event) }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "lockstep.metadata" (list $ (print "-pre-" $event)) | nindent 2 }}
+  {{- include "lockstep.metadata" (list $ $suffix) | nindent 2 }}
   annotations:
     helm.sh/hook: pre-{{ $event }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    {{- if $isBlind }}
+    argocd.argoproj.io/hook: Sync
+    {{- end }}
 spec:
+  {{- if $isBlind }}
+  backoffLimit: 6
+  activeDeadlineSeconds: 900
+  ttlSecondsAfterFinished: 30 # a later rendering of this size must run it again
+  {{- else }}
   backoffLimit: 2
   activeDeadlineSeconds: 240 # within Helm's default timeout: a late job would remove members of a failed upgrade
-  template:
-    metadata:
-      labels: {{- include "lockstep.jobLabels" (list $ "scaling") | nindent 8 }}
-    spec:
-      {{- include "lockstep.pod" $ | nindent 6 }}
-      restartPolicy: Never
-      containers:
-        - name: retain
-          {{- include "lockstep.container" $ | nindent 10 }}
-          command: [lockstepctl, member, retain, --yes]
-          args:
-            {{- range until $count }}
-            - {{ include "lockstep.peerUrl" (list $ (printf "%s-%d" $name .)) }}
-            {{- end }}
-          env: {{- include "lockstep.clientEnv" (list $ $count) | nindent 12 }}
-          resources:
-            requests: {cpu: 10m, memory: 64Mi}
-            limits: {cpu: 500m, memory: 256Mi}
-          volumeMounts: {{- include "lockstep.clientMount" $ | nindent 12 }}
-      volumes: {{- include "lockstep.tlsVolume" (list $ "client") | nindent 8 }}
+  {{- end }}
+  template: {{- $template | nindent 4 }}
 {{- end }}
 
-{{- /*
-Each claim becomes a hook, which Helm deletes when it has succeeded. A server-side apply takes the claim as it is.
-Otherwise Helm must delete it first, and creates a copy that cannot bind, since its volume was another claim's.
-*/}}
-{{- $policy := "before-hook-creation,hook-succeeded" }}
-{{- range lookup "v1" "ConfigMap" .Release.Namespace $name | dig "metadata" "managedFields" list }}
-{{- if and (eq .operation "Apply") (not (hasPrefix "v3." $.Capabilities.HelmVersion.Version)) }}
-{{- $policy = "hook-succeeded" }}
-{{- end }}
-{{- end }}
-{{- range $claims }}
----
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata:
-  name: {{ .metadata.name }}
-  namespace: {{ quote $.Release.Namespace }}
-  annotations:
-    helm.sh/hook: {{ lt $wanted $installed | ternary "post-upgrade" "pre-upgrade" }}
-    helm.sh/hook-weight: "1" # after the job, which has made sure that the claim is no member's
-    helm.sh/hook-delete-policy: {{ $policy }}
-spec: {{ toJson .spec }}
+{{- /* Takes the context, and whether it is rendered without a cluster. */}}
+{{- define "lockstep.scalingPod" }}
+{{- $ := first . }}
+{{- $name := include "lockstep.fullname" $ }}
+{{- $wanted := int $.Values.replicaCount }}
+{{- include "lockstep.pod" (list $ "scaling") }}
+  containers:
+    - name: retain
+      {{- include "lockstep.container" $ | nindent 6 }}
+      command: [lockstepctl, member, retain, --yes]
+      args:
+        {{- range until $wanted }}
+        - {{ include "lockstep.peerUrl" (list $ (printf "%s-%d" $name .)) }}
+        {{- end }}
+      env: {{- include "lockstep.clientEnv" (list $ $wanted) | nindent 8 }}
+      resources:
+        requests: {cpu: 10m, memory: 64Mi}
+        limits: {cpu: 500m, memory: 256Mi}
+      volumeMounts:
+        {{- include "lockstep.clientMount" $ | nindent 8 }}
+        {{- if last . }}
+        - {name: size, mountPath: /etc/lockstep/size, readOnly: true}
+        {{- end }}
+  volumes:
+    {{- include "lockstep.tlsVolume" (list $ "client") | nindent 4 }}
+    {{- if last . }}
+    - {name: size, configMap: {name: {{ quote $name }}, items: [{key: replicas-{{ $wanted }}, path: is-wanted}]}}
+    {{- end }}
 {{- end }}

@@ -1,9 +1,15 @@
 {{- $name := include "lockstep.fullname" . }}
 {{- $auth := .Values.auth }}
 {{- $pods := printf "*.%s" (include "lockstep.domain" .) }}
+{{- $isBlind := include "lockstep.seesCluster" . | empty }}
+{{- $blind := "without a cluster to look at, as under `helm template` and Argo CD, each rendering would make another" }}
 
 {{- if and $auth.peer.secureTransport (not $auth.peer.existingSecret) (not $auth.peer.issuerRef) }}
 {{- $data := (lookup "v1" "Secret" .Release.Namespace (print $name "-peer-tls")).data }}
+{{- if $isBlind }}
+{{- $advice := printf "If the cluster runs, use a copy of its secret %s-peer-tls" $name }}
+{{- fail (printf "%s peer CA: set auth.peer.existingSecret or auth.peer.issuerRef. %s" $blind $advice) }}
+{{- end }}
 {{- if not $data }}
 {{- /* The CA's key is not kept, so it signs no other certificate. Nothing renews this one: it lasts 100 years. */}}
 {{- $ca := genCA (print $name "-peer-ca") 36500 }}
@@ -20,10 +26,18 @@ data: {{- toYaml $data | nindent 2 }}
 {{- end }}
 
 {{- if and $auth.rbac.create (not $auth.rbac.existingSecret) }}
-{{- $key := $auth.rbac.existingSecretPasswordKey }}
+{{- $key := include "lockstep.passwordKey" . }}
 {{- /* The password outlasts a change of its key, too: the cluster would not learn of a new one. */}}
 {{- $data := lookup "v1" "Secret" .Release.Namespace $name | dig "data" dict }}
 {{- $kept := get $data $key | default (eq (len $data) 1 | ternary (values $data | first) "") }}
+{{- if not (or $kept $auth.rbac.rootPassword) }}
+{{- $advice := "set auth.rbac.existingSecret or auth.rbac.rootPassword" }}
+{{- if $isBlind }}
+{{- fail (printf "%s root password: %s. If the cluster runs, use a copy of its secret %s" $blind $advice $name) }}
+{{- else if or .Values.adoptEtcdData (.Values.startFromSnapshot).enabled }}
+{{- fail (printf "a user root in the existing data keeps its password, so none is generated: %s" $advice) }}
+{{- end }}
+{{- end }}
 ---
 apiVersion: v1
 kind: Secret
