@@ -45,7 +45,7 @@ SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 .DEFAULT_GOAL := help
 # The targets share files, and cargo uses all cores anyway.
 .NOTPARALLEL:
-.PHONY: help run debug-programs build quick lint api test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring test-power fmt bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-helm check-macos proto fuzz fuzz-check audit clean
+.PHONY: help run debug-programs build quick lint api test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring test-power fmt docs bench bench-kubernetes bench-neighbours bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-helm check-macos proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
@@ -166,6 +166,9 @@ fmt: ## format the code
 	$(CARGO) fmt --all
 	$(CARGO) fmt $(MODEL)
 
+docs: ## write the generated pages of docs/reference: commands, flags, metrics, knobs, checkers, deliberate bugs
+	LOCKSTEP_UPDATE_DOCS=1 $(CARGO) test $(WORKSPACE) --test tidy --test it page_is_current
+
 bench: programs ## compare with etcd 3.7.5 on this disk, about 40 minutes (ARGS=--quick: one; ARGS="--only put,100,1")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench compare $(ARGS)
@@ -281,8 +284,9 @@ test-dist: ## check what `make dist` has written, and run its programs
 	tests/dist/run.py "$(BUILT)/download" $(ARGS)
 
 # Not a part of CI: it needs root, and the programs of Helm and Kubernetes.
-test-helm: ## install the chart into a real control plane, and delete, scale and upgrade its pods
-	tests/helm/run.py $(ARGS)
+test-helm: debug-programs ## install the chart into a real control plane, and delete, scale and upgrade its pods
+	dist/image/build --programs "$(BUILT)/debug" --output "$(BUILT)/helm-image.tar"
+	tests/helm/run.py --programs target/k8s/bin --image "$(BUILT)/helm-image.tar" $(ARGS)
 
 check-macos: ## type-check server, client and simulator for macOS (needs Rust's target aarch64-apple-darwin)
 	CARGO="$(CARGO)" dist/check-macos $(ARGS)
