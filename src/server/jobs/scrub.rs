@@ -15,6 +15,8 @@ use crate::pool::beat;
 use crate::pool::blocking::run_blocking;
 
 const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
+/// Short, so that a `doctor` that follows a defragmentation does not report the former file.
+const CURE_INTERVAL: Duration = Duration::from_millis(250);
 /// Damage in the file counts if so many repetitions of the step find it, too.
 const CONFIRMATIONS: usize = 3;
 
@@ -89,7 +91,7 @@ async fn verify(node: &Node) {
 async fn wait_for_cure(node: &Node, damaged: Option<FileCheck>) -> Option<()> {
     let position = damaged?;
     loop {
-        beat::sleep_about(REVIEW_INTERVAL).await;
+        sleep(CURE_INTERVAL).await;
         if !matches!(check(node, position.clone()).await, Checked::Damaged(_)) {
             return Some(());
         }
