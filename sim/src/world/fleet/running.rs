@@ -151,6 +151,7 @@ impl Fleet {
             Event::Installed(_) => {
                 let leader = running.leader.clone();
                 self.judge(at, |ledger, truth| ledger.copies(truth, &leader));
+                self.host(at).volume.truth.lacks_values = false;
             }
             Event::Published(view) => self.judge(at, |ledger, truth| ledger.shows(truth, writes_in(&view))),
             Event::Members { index, membership } => self.members_changed(at, index, &membership)?,
