@@ -49,6 +49,16 @@ fn a_change_that_cannot_finish_does_not_begin() {
     check("9s damage-values 1; 13s retain 1", "the data of m1 is damaged");
 }
 
+#[test]
+fn a_replacement_is_finished_although_the_volume_returns_in_its_middle() {
+    let knobs = "members 3\nuntil 32s\ndefaults server\nknob auto_rejoin 1\n9s operator unmount 1";
+    let trace = played(knobs);
+    let removal = trace.lines().find(|line| line.contains("proposes ConfChangeRemoveNode")).expect("a removal");
+    let at_s: f64 = removal.split_whitespace().next().and_then(|word| word.parse().ok()).expect("a time");
+    let trace = played(&format!("{knobs}\n{:.3}s operator mount 1", at_s + 0.001));
+    assert!(trace.contains("1 puts its files aside"), "{trace}");
+}
+
 /// Both restores have one origin, and the second has no seal yet.
 #[test]
 fn a_second_restore_of_one_file_outlasts_a_restart() {

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::membership::reconfigure::Change;
+use lockstep_core::member::repair::departure::Report;
 use lockstep_core::member::repair::helper::{self, Declined, Help, later, never};
 use lockstep_core::member::repair::precheck::Condition;
 use lockstep_core::member::repair::rejoin::{self, Applicant, Decision, Sponsor, Verdict};
@@ -16,6 +17,7 @@ use prost::Message;
 use tokio::sync::Semaphore;
 use tracing::{debug, info};
 
+use super::departure::Departure;
 use super::reconfigure::Reconfigure;
 use crate::node::{Clearance, Node, snapshots};
 use crate::peer::repair::{Given, Helper, Plea, Tickets, Unproven, listen_to};
@@ -36,6 +38,7 @@ pub(crate) struct Rules {
 
 pub(crate) struct Aid {
     reconfigure: Arc<Reconfigure>,
+    departure: Arc<Departure>,
     rules: Rules,
     core: Arc<helper::Helper>,
     /// Rows and stores are each given to one peer at a time, and one applicant is judged at a time.
@@ -62,16 +65,20 @@ impl Helper for Aid {
         })
     }
 
+    fn report(&self) -> Report {
+        self.departure.report()
+    }
+
     fn tickets(&self) -> &Tickets {
         &self.node().mending.tickets
     }
 }
 
 impl Aid {
-    pub(crate) fn new(reconfigure: Arc<Reconfigure>, rules: Rules) -> Aid {
+    pub(crate) fn new(reconfigure: Arc<Reconfigure>, departure: Arc<Departure>, rules: Rules) -> Aid {
         let (rows, stores, applicants) = (Semaphore::new(1), Arc::new(Semaphore::new(1)), Semaphore::new(1));
         let core = Arc::new(helper::Helper::new(reconfigure.node.member_id, rules.flags));
-        Aid { reconfigure, rules, core, rows, stores, applicants }
+        Aid { reconfigure, departure, rules, core, rows, stores, applicants }
     }
 
     fn node(&self) -> &Arc<Node> {
@@ -149,10 +156,13 @@ impl Aid {
         }
         let _turn = self.applicants.try_acquire().map_err(|_| "it is busy with another member")?;
         let has_quorum = node.status().leader != 0 && node.confirm().await.is_ok();
+        let mut last = None;
         loop {
             let membership = node.membership();
             // In this order: an applicant that has got its place from another sponsor meanwhile must not be removed.
-            self.find_at_its_urls(plea, applicant).await?;
+            if !rejoin::owes_addition(last.as_ref(), applicant, &membership) {
+                self.find_at_its_urls(plea, applicant).await?;
+            }
             let ids = membership.members().map(|member| member.id);
             let connected = Vec::from_iter(ids.filter(|id| self.reconfigure.transport.active_since(*id).is_some()));
             let sponsor = Sponsor {
@@ -182,6 +192,7 @@ impl Aid {
             entry.end(None, changed.as_ref().map_or_else(|error| error.message(), |_| audit::OK));
             changed.map_err(|error| format!("it cannot {what} yet: {error}"))?;
             self.core.changed(node.now(), applicant, &change);
+            last = Some(change);
         }
     }
 

@@ -146,7 +146,9 @@ impl Fleet {
             Some(_) => return Err("its change has failed".to_owned()),
             None => {}
         }
-        applicant.check_presence(&self.listen(at, hearing.machine))?;
+        if !rejoin::owes_addition(hearing.change.as_ref(), applicant, running.membership()) {
+            applicant.check_presence(&self.listen(at, hearing.machine))?;
+        }
         let own = Some((running.local.member_id, condition(running)));
         let absent = self.checks(running).unhealthy_voters().into_iter().map(|id| (id, Condition::Absent));
         let sponsor = Sponsor {

@@ -149,8 +149,8 @@ impl Symptom {
 
 impl Setup {
     /// Whether a member that cannot boot asks for help. The flags of a member that was forced into a cluster of its own
-    /// still name its former cluster, so `--auto-repair` asks only noted peers. A repair of freshly restored files could
-    /// undo the restore, and repeating the restore loses nothing.
+    /// still name its former cluster, so `--auto-repair` asks only noted peers. A repair of freshly restored files
+    /// could undo the restore, and repeating the restore loses nothing.
     pub fn asks_peers(&self, part: Part) -> bool {
         self.flags.cover(part)
             && (self.flags.auto_rejoin || self.files.peers().is_some())

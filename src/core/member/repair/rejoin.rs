@@ -4,6 +4,22 @@
 //! former ID. It first [surveys](Search) the members in its flags. If that does not settle the matter, a running
 //! member, the *sponsor*, [decides](Sponsor::decide): it removes the former ID and adds a learner. Each step follows
 //! from the membership alone, so either side may crash at any point.
+//!
+//! # What could go wrong
+//!
+//! * **Empty members could start a second cluster.** A member bootstraps a cluster only if all other members in its
+//!   flags answer that they are empty, too.
+//! * **A stale peer could mistake the member for a new one.** That answer counts only if all members in the flags
+//!   agree, or after a sponsor's linearizable read.
+//! * **A second process could have a running member replaced.** After its read, the sponsor must find the applicant's
+//!   nonce at the member's peer URLs, and must have no connection to the old ID.
+//! * **A removed member could return.** Files are moved aside only after a sponsor has found the member in the member
+//!   list.
+//! * **A restored member could join the former cluster, if that is still running.** Sound files are moved only for a
+//!   cluster of the same history. An etcd tells none, so a log that ends in term 1 is never taken for an old copy.
+//! * **The addition could fail after the removal.** `precheck.rs` comes before each irreversible step.
+//! * **A crash could interrupt the procedure.** The next step always follows from the current membership. The learner's
+//!   ID is a hash of its URLs and a counter, by which the sponsor recognises that it is to be promoted.
 
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +54,8 @@ pub struct Applicant {
     pub history: Option<History>,
     /// The files are not damaged, but an old copy.
     pub is_sound: bool,
+    /// Its supervisor wants it to be a member, even if it has been removed: see `--rejoin-incarnation`.
+    pub is_wanted: bool,
     /// The disk space that a store could take beside the files. The host measures it for each request.
     pub free_bytes: Option<u64>,
     pub files_bytes: u64,
@@ -321,7 +339,8 @@ impl Sponsor<'_> {
                 wait(format!("member {id:x} is running: stop it, or give this process another name and other URLs"))
             }
             None if applicant.has_files && mutation!(RemovedMemberRejoins) => Decision::Say(Verdict::PutAside),
-            None if applicant.has_files => {
+            // The removal is in this cluster's log, and so is each write that the member has acknowledged before it.
+            None if applicant.has_files && !(applicant.is_wanted && self.membership.is_removed(applicant.lost_id)) => {
                 refuse("it has been removed from the cluster; to add it again, empty its data directory".to_owned())
             }
             Some(member) if !applicant.has_files && !applicant.has_run(member) => {
@@ -329,10 +348,8 @@ impl Sponsor<'_> {
                 Decision::Say(Verdict::Enter(Place { member_id: member.id, cluster_id, members }))
             }
             _ if let Err(why) = self.precheck(applicant, listed) => wait(why),
-            Some(_) if self.has_all_of(applicant) => {
-                Decision::Say(Verdict::Redundant { store_bytes: self.store_bytes })
-            }
-            Some(_) if applicant.has_files => Decision::Say(Verdict::PutAside),
+            _ if self.has_all_of(applicant) => Decision::Say(Verdict::Redundant { store_bytes: self.store_bytes }),
+            _ if applicant.has_files => Decision::Say(Verdict::PutAside),
             Some(member) => Decision::Change(Change::Remove { id: member.id }),
             None => {
                 let peer_urls = applicant.peer_urls.clone();
@@ -411,4 +428,10 @@ fn rejoined_ids(cluster_id: u64, peer_urls: &[String]) -> impl Iterator<Item = u
 fn has_same_urls(member: &Member, applicant: &Applicant) -> bool {
     let (own, listed) = (&applicant.peer_urls, &member.peer_urls);
     own.iter().all(|url| listed.contains(url)) && listed.iter().all(|url| own.contains(url))
+}
+
+/// Whether a sponsor goes on although the applicant may have ended: it has just removed the applicant's member. Without
+/// a successor, a volume that is mounted late would look like that of a member which an operator has removed.
+pub fn owes_addition(last: Option<&Change>, applicant: &Applicant, membership: &Membership) -> bool {
+    matches!(last, Some(Change::Remove { .. })) && applicant.among(membership.members()).is_none()
 }
