@@ -5,6 +5,27 @@
 //! and the write-ahead log must reach at least to this index. If the log ends earlier, the cause cannot be a torn
 //! tail, because the store commits entries only after they are durable in the log. So the log was lost or belongs to
 //! another member, and the member refuses to start.
+//!
+//! # The steps of a start
+//!
+//! 1. The server binds its ports and locks the data directory.
+//! 2. A member without a log computes the IDs of `--initial-cluster` as etcd does, and asks the peers that are already
+//!    running. If they report that this member has started before, its directory was lost. It then refuses to start, or
+//!    has itself replaced with `--auto-rejoin`.
+//! 3. The store is opened. redb verifies its pages, and the key index is built from the rows and stubs. Packed rows are
+//!    not read. Nothing is written to a store that is refused.
+//! 4. The log is opened. A torn tail is cut off; other damage is refused. A log that ends before the consistent index,
+//!    or begins after that index, is refused.
+//! 5. A new member writes the initial members as entries 1 to *n*, committed in term 1. These entries are identical on
+//!    all initial members.
+//! 6. The boot epoch is incremented and synced **before** the first message is sent, so that two processes never use
+//!    the same stamp. Epochs do repeat if a member is restored or re-created, or if its directory is copied. Each
+//!    process therefore also draws a random nonce, from which it counts its stamps, request IDs and lease IDs.
+//! 7. The commit index becomes the largest of three values: the commit index in the hard state, the consistent index,
+//!    and the start of the log. The hard state may be out of date, because a change of the commit index alone never
+//!    causes a sync.
+//! 8. The threads start, and committed entries above the consistent index are applied. An unfinished compaction
+//!    continues. The member publishes its name and client URLs through the log, then accepts clients.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -139,6 +160,12 @@ pub enum Error {
 /// Boots the member whose data is on `disk`, or bootstraps a new member there. `wal_disk` is the same disk unless
 /// the write-ahead log is stored elsewhere.
 pub fn boot(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config) -> Result<Booted, Error> {
+    boot_at(disk, wal_disk, config, 0)
+}
+
+/// Like [`boot`], with a boot epoch of at least `unix_s`. A disk that was rolled back would otherwise repeat an epoch,
+/// and a leader that remembers a later one would drop all requests of this member. Safety does not need the clock.
+pub fn boot_at(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config, unix_s: u64) -> Result<Booted, Error> {
     if disk.exists(RESTORING_DIR)? {
         return Err(Error::Restoring);
     }
@@ -193,7 +220,7 @@ pub fn boot(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config) -> Re
     }
     let (first, last, mark) = (wal.first_index(), wal.last_index(), log.snapshot);
     let oldest = check_log_continues(first, last, mark, applied)?;
-    let epoch = if mutation!(EpochReused) { log.epoch.max(1) } else { log.epoch + 1 };
+    let epoch = if mutation!(EpochReused) { log.epoch.max(1) } else { unix_s.max(log.epoch + 1) };
     wal.append_epoch(epoch)?;
     wal.sync()?;
 

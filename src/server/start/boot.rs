@@ -1,7 +1,7 @@
 //! Boots the member from its disks. A new member first finds its cluster, and a returning one checks its peers.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use lockstep_core::member::boot::{self, Booted};
@@ -24,7 +24,7 @@ use super::running::request_timeout;
 use crate::cluster::guard::ask_peers;
 use crate::config::Config;
 use crate::discovery::{self, Error};
-use crate::jobs::{corruption, versions};
+use crate::jobs::{corruption, mend, versions};
 use crate::peer::repair::listen_to;
 use crate::peer::{self, RemoteMember};
 
@@ -58,6 +58,11 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
             Ok(started) => return Ok(started),
             Err(error) => error,
         };
+        let is_wanted = config.auto_rejoin && !forces && files.is_new_incarnation(&config.rejoin_incarnation);
+        if is_wanted && matches!(error, boot::Error::Removed(_)) {
+            repairs.repair(mend::wanted_back(), Symptom::OldCopy).await?;
+            continue;
+        }
         let (part, reason) = (Part::of(&error).filter(|_| !forces), error.to_string());
         disks.lock_log(config)?;
         let damage = Damage { part: part.ok_or_else(|| with_doctor(&reason))?, reason, is_old_copy: false };
@@ -106,6 +111,12 @@ async fn boot_once(
     let is_new = !wal::Wal::exists(&*wal_disk, &wal_dir).map_err(|e| e.to_string())?;
     if is_new && repair::flags(config).miss_log(&repairs.files) {
         return Ok(Err(boot::Error::LogMissing(wal_dir)));
+    }
+    // The boot would refuse these files too, but only after the member has asked its peers for a new place.
+    if is_new && config.auto_rejoin && repairs.files.has_unused_log() && disk.exists(boot::STORE_PATH).unwrap_or(false)
+    {
+        let reason = "--wal-dir is empty, but member/wal has a log, as when a store is restored without --wal-dir";
+        return Err(with_doctor(reason).into());
     }
     let mut boot_config = boot::Config {
         member_id: 0,
@@ -198,6 +209,15 @@ async fn identify_cluster(
         let others = boot_config.initial_members.iter().filter(|member| member.id != boot_config.member_id);
         let others = Vec::from_iter(others.cloned().map(remote));
         boot_config.joins = is_restored(dialer, boot_config.cluster_id, &others).await;
+        if !config.auto_rejoin
+            && let Err(reason) = repairs.check_archive().await
+        {
+            // A peer that runs has restored the archive, or has just begun it.
+            let heard = join_all(others.iter().map(|member| listen_to(dialer, &member.peer_urls))).await;
+            if !heard.iter().any(|heard| matches!(heard, rejoin::Heard::Cluster { .. })) {
+                return Err(reason.into());
+            }
+        }
         return Ok(if boot_config.joins { others } else { Vec::new() });
     }
     let urls = config.peers_to_ask()?;
@@ -300,7 +320,8 @@ async fn boot_blocking(
     config: &boot::Config,
 ) -> Result<Result<Booted, boot::Error>, String> {
     let (disk, wal_disk, config) = (disk.clone(), wal_disk.clone(), config.clone());
-    tokio::task::spawn_blocking(move || boot::boot(disk, wal_disk, &config))
+    let unix_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    tokio::task::spawn_blocking(move || boot::boot_at(disk, wal_disk, &config, unix_s))
         .await
         .map_err(|e| format!("booting the member: {e}"))
 }

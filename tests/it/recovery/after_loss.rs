@@ -38,7 +38,7 @@ fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp runs").success());
 }
 
-/// Each of these clusters has the member id of the first one, and most have a boot epoch that was used before.
+/// Each of these clusters has the member id of the first one.
 #[test]
 fn no_lease_id_of_an_earlier_cluster_is_generated_again() {
     let mut cluster = Cluster::lockstep(1, &[]);

@@ -71,6 +71,29 @@ fn an_old_copy_stays_out_although_nobody_tells_it_again() {
     assert!(!member.data_dir.join("member/damage.json").exists());
 }
 
+/// The leader of a later term cannot show that the copy is old, but still remembers the member's boot epoch.
+#[test]
+fn an_old_copy_that_catches_up_unnoticed_serves() {
+    let mut cluster = Cluster::lockstep(3, &[crate::util::cluster::STEADY]);
+    let leader = cluster.leader();
+    let (i, other, copy) = ((leader + 1) % 3, (leader + 2) % 3, cluster.dir().join("copy"));
+    cluster.members[i].terminate();
+    copy_dir(&cluster.members[i].data_dir, &copy);
+    for _ in 0..2 {
+        cluster.members[i].restart();
+        cluster.members[i].kill();
+    }
+    // The clock must pass the epochs of the starts so far.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    for to in [other, leader] {
+        let request = MoveLeaderRequest { target_id: cluster.member_id(to) };
+        eventually("the transfer", || cluster.client(cluster.leader()).move_leader(request));
+    }
+    cluster.members[i].switch_to(Kind::Lockstepd, &copy);
+    cluster.members[i].restart();
+    cluster.set(i, "key", "");
+}
+
 #[test]
 fn a_new_cluster_whose_flags_name_one_member_of_another_does_not_join_that() {
     let (mut cluster, _) = filled(&[REJOIN, "--initial-cluster-token=etcd-cluster"]);

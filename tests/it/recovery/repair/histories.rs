@@ -177,6 +177,12 @@ fn a_restored_store_does_not_start_on_the_former_log() {
     cluster.members[0].spawn();
     assert_eq!(cluster.members[0].wait_end().code(), Some(1));
     assert!(cluster.members[0].log().contains("restored without --wal-dir"));
+
+    fs::remove_dir_all(cluster.dir().join("log")).expect("the former log");
+    cluster.members[0].add_flags(&[REJOIN]);
+    cluster.members[0].spawn();
+    assert_eq!(cluster.members[0].wait_end().code(), Some(1));
+    assert!(cluster.members[0].log().contains("--wal-dir is empty"));
 }
 
 #[test]
