@@ -19,11 +19,14 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) async fn check(config: &Config, peers: Peers<'_>, id: u64, membership: &Membership) -> Result<(), String> {
     let others = Vec::from_iter(membership.members().filter(|it| it.id != id).flat_map(|it| it.peer_urls.clone()));
-    if others.is_empty() || config.force_new_cluster {
-        return Ok(());
-    }
     let own = membership.member(id).into_iter().flat_map(|member| &member.peer_urls);
     let own = Vec::from_iter(own.filter_map(|url| Url::parse(url).ok()));
+    // Nobody calls a single member, unless others are to add themselves at the address that it advertises.
+    let is_expected = |url: &Url| config.initial_advertise_peer_urls.iter().any(|it| it.host_port() == url.host_port());
+    let is_called = !others.is_empty() || config.auto_rejoin && own.iter().any(is_expected);
+    if !is_called || config.force_new_cluster {
+        return Ok(());
+    }
     if !own.iter().any(|url| is_served(config, url)) {
         return Err(format!(
             "the other members call this one at {}, but --listen-peer-urls is {}",
@@ -36,7 +39,7 @@ pub(super) async fn check(config: &Config, peers: Peers<'_>, id: u64, membership
         tokio::time::sleep(PAUSE).await;
         is_admitted = ask(peers, &others).await;
     }
-    if is_admitted? { Ok(()) } else { check_certificate(config, &own) }
+    if is_admitted? || others.is_empty() { Ok(()) } else { check_certificate(config, &own) }
 }
 
 /// Whether calls to this URL of the member list can arrive at a listener.
