@@ -5,25 +5,29 @@
 //! writable directories: before it opens anything, etcd writes a file `.touch`, and exits if that fails.
 //!
 //! ```text
-//! member/snap/fresh.tmp/   a folder, with a note for the operator
-//! member/snap/.touch       a link to it, which cannot be opened for writing
-//! .touch                   another link, which also fails once `snap` has been moved aside
+//! member/snap/fresh.tmp/        a folder, with a note for the operator
+//! member/snap/.touch            a link to it, which cannot be opened for writing
+//! member/wal/fence/             another such folder, which stays if `snap` is emptied
+//! member/wal/fence.snap.store   a link to that one; a repair deletes this name, and would fail at a folder
+//! .touch                        a link to that link, which also fails once the log's directory has been moved aside
 //! ```
 //!
-//! In a `snap` without the folder, etcd writes through the links, and removes them. So it starts once `member` has been
-//! replaced by a backup. It also starts after an export by 0.4.0, which moves everything named `fresh.tmp` aside.
+//! If the target of a `.touch` is missing, etcd writes through the link, and removes it. So it starts once `member` has
+//! been replaced by a backup. It also starts after an export by 0.4.0, which moves both targets aside by their names.
 
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
+use std::path::{PathBuf, absolute};
 
-use lockstep_core::member::boot::SNAP_DIR;
+use lockstep_core::member::boot::WAL_DIR;
 
 use super::directory::Error;
 use super::swap::{Place, failed, remove, sync};
 
 pub const LINK: &str = ".touch";
-const FOLDER: &str = "fresh.tmp";
+const STORE_FOLDER: &str = "fresh.tmp";
+const LOG_FOLDER: &str = "fence";
+const LOG_LINK: &str = "fence.snap.store";
 const NOTE: &str = "This data directory has Lockstep's files. etcd cannot read them, and could delete them.
 This folder, and the links named .touch, keep etcd from starting here. To go back to etcd, run:
 
@@ -32,22 +36,22 @@ This folder, and the links named .touch, keep etcd from starting here. To go bac
 
 /// Creates the parts that are missing.
 pub fn raise(place: &Place) -> Result<(), Error> {
-    let folder = place.snap().join(FOLDER);
-    if !folder.is_dir() {
-        remove(&folder)?;
-        place.create(&folder)?;
+    // The boot creates the log's directory, or says that it is missing.
+    if !place.wal().is_dir() {
+        return Ok(());
+    }
+    for folder in folders(place).iter().filter(|folder| !folder.is_dir()) {
+        remove(folder)?;
+        place.create(folder)?;
         let note = folder.join("README");
         fs::write(&note, NOTE).map_err(failed("writing", &note))?;
         place.give_to_owner(&note);
     }
-    for (dir, target) in links(place) {
-        let link = dir.join(LINK);
-        if !link.is_dir() {
-            remove(&link)?;
-            symlink(target, &link).map_err(failed("creating", &link))?;
-            place.give_to_owner(&link);
-            sync(&dir)?;
-        }
+    for (link, target) in links(place).iter().filter(|(link, _)| !link.is_dir()) {
+        remove(link)?;
+        symlink(target, link).map_err(failed("creating", link))?;
+        place.give_to_owner(link);
+        link.parent().map_or(Ok(()), sync)?;
     }
     Ok(())
 }
@@ -62,11 +66,20 @@ pub fn exists(place: &Place) -> bool {
 }
 
 fn parts(place: &Place) -> impl Iterator<Item = PathBuf> {
-    let all = links(place).map(|(dir, _)| dir.join(LINK)).into_iter().chain([place.snap().join(FOLDER)]);
+    let all = links(place).map(|(link, _)| link).into_iter().chain(folders(place));
     all.filter(|part| part.symlink_metadata().is_ok())
 }
 
-/// The directory and the target of each link.
-fn links(place: &Place) -> [(PathBuf, PathBuf); 2] {
-    [(place.snap(), FOLDER.into()), (place.data_dir.clone(), Path::new(SNAP_DIR).join(FOLDER))]
+fn folders(place: &Place) -> [PathBuf; 2] {
+    [place.snap().join(STORE_FOLDER), place.wal().join(LOG_FOLDER)]
+}
+
+/// Each link with its target.
+fn links(place: &Place) -> [(PathBuf, PathBuf); 3] {
+    let log = place.wal_dir.as_ref().map_or(WAL_DIR.into(), |dir| absolute(dir).unwrap_or_else(|_| dir.clone()));
+    [
+        (place.snap().join(LINK), STORE_FOLDER.into()),
+        (place.wal().join(LOG_LINK), LOG_FOLDER.into()),
+        (place.data_dir.join(LINK), log.join(LOG_LINK)),
+    ]
 }

@@ -53,6 +53,13 @@ fn no_etcd_starts_whatever_is_moved_aside() {
         etcds.iter().flatten().for_each(|etcd| check_refused(member, etcd, ".touch"));
         fs::rename(&aside, member.data_dir.join(name)).expect(name);
     }
+    for dir in ["snap", "wal"] {
+        shell(&cluster, &format!("mkdir {dir}; mv m0.etcd/member/{dir}/* {dir}"));
+        let member = &mut cluster.members[0];
+        member.run_as(&ETCD.program().expect("it has run"));
+        assert!(!starts(member), "{dir}");
+        shell(&cluster, &format!("rm -f m0.etcd/member/{dir}/*; mv {dir}/* m0.etcd/member/{dir}"));
+    }
     convert(&mut cluster);
     assert!(Ctl::within(cluster.dir()).ok(EXPORT).starts_with("Exported"));
     assert!(fs::read_dir(&cluster.members[0].data_dir).expect("a folder").count() == 1);
@@ -155,6 +162,19 @@ fn wrong_flags_leave_etcds_files_and_silent_peers_do_not() {
         member.wait_for_log("converted etcd's data directory");
     }
     cluster.members[0].wait_ready();
+}
+
+#[test]
+fn a_single_member_that_others_are_to_join_is_not_converted_with_another_scheme() {
+    let Some(mut cluster) = stopped_etcd() else { return };
+    let (ours, member) = (named_etcd(cluster.dir()), &mut cluster.members[0]);
+    let url = member.peer_url().replace("http", "https");
+    let [listen, advertise] = ["listen", "initial-advertise"].map(|kind| format!("--{kind}-peer-urls={url}"));
+    let authority = Authority::new();
+    let own = authority.issue("own", &["127.0.0.1"]);
+    let (cert, key) = (format!("--peer-cert-file={}", own.cert_file), format!("--peer-key-file={}", own.key_file));
+    member.add_flags(&[&listen, &advertise, &cert, &key, "--auto-rejoin"]);
+    check_refused(member, &ours, "but --listen-peer-urls is");
 }
 
 #[test]
