@@ -37,6 +37,14 @@ spec:
     {{- if $metrics.podMonitor.enabled }}
     - name: {{ $job }}
       rules:
+        - alert: QuorumLost
+          expr: absent(up{job="{{ $job }}"})
+          for: 3m
+          labels: {severity: critical}
+          annotations:
+            summary: No member is left
+            description: Prometheus has no target of {{ $job }}. Check for pods that are Pending.
+            runbook: docs/operating/alerts.md#quorumlost
         - alert: ReplicasMissing
           expr: (sum(etcd_server_has_leader{job="{{ $job }}"}) or vector(0)) < {{ int .Values.replicaCount }}
           for: 10m
