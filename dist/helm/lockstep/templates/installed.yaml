@@ -19,7 +19,9 @@ only after the hooks have removed members. */}}
 
 {{- $installed := include "lockstep.installedCluster" . | splitList "," | first }}
 {{- $wanted := include "lockstep.initialCluster" . | splitList "," | first }}
-{{- if and $installed (ne $installed $wanted) }}
+{{- /* A takeover with the wrong peer URLs converts nothing, and can be corrected. */}}
+{{- $ready := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "status" "readyReplicas" 0 }}
+{{- if and $installed (ne $installed $wanted) (or $ready (not (include "lockstep.adopts" .))) }}
 {{- $advice := "keep auth.peer.secureTransport and clusterDomain as they were" }}
 {{- fail (printf "the cluster has stored the member %s, which cannot become %s: %s" $installed $wanted $advice) }}
 {{- end }}
