@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 PREFIX = "written/"
 # A member that ends may leave a request without an answer.
-TIMEOUT_SECONDS = 1
+TIMEOUT_SECONDS = 2
 
 
 @dataclasses.dataclass
@@ -56,7 +56,7 @@ class Client:
 
 
 class Writer:
-    """Writes new keys, up to 20 a second, to the members that the service has."""
+    """Writes new keys, up to 5 a second, to the members that the service has."""
 
     def __init__(self, client: Client, addresses: Callable[[], list[str]]) -> None:
         self.client, self.addresses = client, addresses
@@ -68,7 +68,7 @@ class Writer:
 
     def write(self) -> None:
         for number in itertools.count():
-            if self.stopped.wait(0.05):
+            if self.stopped.wait(0.2):
                 return
             key = f"{PREFIX}{time.time_ns()}"
             if addresses := self.addresses():

@@ -37,4 +37,4 @@ def eventually(check: Callable[[], T], seconds: float = 60) -> T:
         except (AssertionError, OSError):
             if time.monotonic() > deadline:
                 raise
-        time.sleep(0.3)
+        time.sleep(1)

@@ -11,7 +11,7 @@ from network import Dns
 from pod import Pod
 from runtime import Image
 
-POLL_SECONDS = 0.4
+POLL_SECONDS = 1
 
 
 class Kubelet:
@@ -21,6 +21,8 @@ class Kubelet:
         self.dns = Dns()
         # By UID, also those that are gone.
         self.pods: dict[str, Pod] = {}
+        # By namespace and name: such a pod does not start before its gate is set.
+        self.gates: dict[tuple[str, str], threading.Event] = {}
         # Failures of the stand-ins themselves.
         self.errors: list[str] = []
         self.spawn(self.watch)
@@ -28,6 +30,12 @@ class Kubelet:
     def pods_of(self, namespace: str) -> dict[str, Pod]:
         """The newest pod of each name."""
         return {pod.name: pod for pod in list(self.pods.values()) if pod.namespace == namespace}
+
+    def add_image(self, name: str, *programs: pathlib.Path) -> str:
+        """An image with these programs in the place of today's. Returns its tag."""
+        tag = f"localhost/{name}"
+        self.images[tag] = next(iter(self.images.values())).with_programs(programs, self.folder / name)
+        return tag
 
     def spawn(self, work: Callable[[], None]) -> None:
         def guarded() -> None:
@@ -61,9 +69,13 @@ class Kubelet:
     def follow(self, pods: list[dict]) -> None:
         for pod in pods:
             uid = pod["metadata"]["uid"]
-            if uid not in self.pods and "nodeName" in pod["spec"]:
+            gate = self.gates.get((pod["metadata"]["namespace"], pod["metadata"]["name"]))
+            may_start = not gate or gate.is_set() or "deletionTimestamp" in pod["metadata"]
+            if uid not in self.pods and "nodeName" in pod["spec"] and may_start:
                 self.pods[uid] = Pod(self.plane, pod, self.images, self.folder / uid, self.logs)
                 self.spawn(self.pods[uid].run)
+            if uid in self.pods:
+                self.pods[uid].metadata = pod["metadata"]
         wanted = {pod["metadata"]["uid"] for pod in pods if "deletionTimestamp" not in pod["metadata"]}
         for uid in self.pods.keys() - wanted:
             self.pods[uid].deleted.set()

@@ -1,10 +1,13 @@
 """The network of the pods, and its DNS. It exists only in the test's network namespace, which routes between them."""
 
+import contextlib
 import itertools
 import pathlib
 import socket
 import struct
 import threading
+import time
+from collections.abc import Iterator
 
 from commands import run
 
@@ -13,6 +16,7 @@ GATEWAY = "198.18.0.1"
 DOMAIN = "cluster.local"
 NUMBERS = itertools.count(2)
 TYPE_A, NO_SUCH_NAME = 1, 3
+CACHE_SECONDS = 30
 
 
 def prepare() -> None:
@@ -43,16 +47,30 @@ class Sandbox:
         run("ip", "netns", "delete", self.name)
 
 
+@contextlib.contextmanager
+def cut(one: Sandbox, other: Sandbox) -> Iterator[None]:
+    """Drops the packets between two pods."""
+    rules = [["from", a.address, "to", b.address, "blackhole"] for a, b in [(one, other), (other, one)]]
+    for rule in rules:
+        run("ip", "rule", "add", *rule)
+    try:
+        yield
+    finally:
+        for rule in rules:
+            run("ip", "rule", "delete", *rule)
+
+
 def resolv_conf(namespace: str) -> str:
     return f"nameserver {GATEWAY}\nsearch {namespace}.svc.{DOMAIN} svc.{DOMAIN} {DOMAIN}\noptions ndots:5\n"
 
 
 class Dns:
-    """Answers from the EndpointSlices, without a cache and without reverse records. As there is no kube-proxy, the name
-    of each service has the addresses of its ready pods."""
+    """Answers from the EndpointSlices, without reverse records. It caches each answer, including a negative one. As
+    there is no kube-proxy, the name of each service has the addresses of its ready pods."""
 
     def __init__(self) -> None:
         self.names: dict[str, list[str]] = {}
+        self.cache: dict[str, tuple[float, list[str]]] = {}
         self.socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self.socket.bind((GATEWAY, 53))
         threading.Thread(target=self.serve, daemon=True).start()
@@ -82,7 +100,10 @@ class Dns:
         while length := query[at]:
             labels.append(query[at + 1:at + 1 + length].decode().lower())
             at += 1 + length
-        known = self.names.get(".".join(labels), [])
+        name = ".".join(labels)
+        if name not in self.cache or self.cache[name][0] < time.monotonic():
+            self.cache[name] = time.monotonic() + CACHE_SECONDS, self.names.get(name, [])
+        known = self.cache[name][1]
         addresses = known if struct.unpack_from("!H", query, at + 1)[0] == TYPE_A else []
         head = query[:2] + struct.pack("!5H", 0x8580 | (0 if known else NO_SUCH_NAME), 1, len(addresses), 0, 0)
         record = struct.pack("!3HIH", 0xC00C, TYPE_A, 1, 5, 4)  # the question's name, for 5 s

@@ -1,4 +1,4 @@
-"""One pod, as a kubelet runs it: volumes, variables, init containers, restarts, probes and its status.
+"""One pod, as a kubelet runs it: volumes, variables, init containers, restarts, probes, preStop and its status.
 
 It supports what the chart and the manifest use. A pod has one container besides its init containers.
 """
@@ -15,7 +15,6 @@ import time
 
 import network
 import runtime
-from commands import eventually
 from control_plane import ControlPlane
 
 # The kubelet's pauses before the restarts of a container.
@@ -48,7 +47,11 @@ class Pod:
         own = f"{self.name}.{subdomain}.{self.namespace}.svc.{network.DOMAIN} " if subdomain else ""
         (self.folder / "hosts").write_text(f"127.0.0.1 localhost\n{self.sandbox.address} {own}{self.name}\n")
         for volume in self.spec.get("volumes", []):
-            self.volumes[volume["name"]] = eventually(lambda volume=volume: self.make_volume(volume))
+            while volume["name"] not in self.volumes and not self.deleted.is_set():
+                try:
+                    self.volumes[volume["name"]] = self.make_volume(volume)
+                except (AssertionError, OSError):
+                    self.deleted.wait(1)
         self.report("Pending")
         [main] = self.spec["containers"]
         has_succeeded = all(self.keep_running(it, is_init=True) for it in self.spec.get("initContainers", []))
@@ -75,7 +78,7 @@ class Pod:
                 self.process = self.start(container, None, {}, log.fileno())
                 self.report("Pending" if is_init else "Running")
                 self.probe(container)
-                code = self.stop()
+                code = self.stop(container)
                 log.write(f"--- {now()} {container['name']} has ended with {code}\n".encode())
             if self.deleted.is_set() or self.spec["restartPolicy"] == "Never" or (is_init and code == 0):
                 break
@@ -125,11 +128,15 @@ class Pod:
         finally:
             connection.close()
 
-    def stop(self) -> int:
+    def stop(self, container: dict) -> int:
+        grace = self.metadata.get("deletionGracePeriodSeconds", self.spec["terminationGracePeriodSeconds"])
+        deadline = time.monotonic() + grace
+        if grace > 1 and self.is_running and (hook := container.get("lifecycle", {}).get("preStop")):
+            self.answers(container, {**hook, "timeoutSeconds": grace})
         self.is_ready = False
         self.process.terminate()
         try:
-            return self.process.wait(self.spec["terminationGracePeriodSeconds"])
+            return self.process.wait(max(2, deadline - time.monotonic()))
         except subprocess.TimeoutExpired:
             runtime.kill(self.process)
             return self.process.wait()
@@ -178,6 +185,11 @@ class Pod:
                 path.mkdir()
                 for item in secret.get("items") or [{"key": key, "path": key} for key in data]:
                     (path / item["path"]).write_text(data[item["key"]])
+            case {"configMap": {"name": name, "items": [item]}}:
+                data = self.plane.call("GET", f"{self.api}/configmaps/{name}")["data"]
+                assert item["key"] in data, data
+                path.mkdir()
+                (path / item["path"]).write_text(data[item["key"]])
             case {"emptyDir": _}:
                 path.mkdir()
             case other:

@@ -18,9 +18,12 @@ from pod import Pod
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 CHART = ROOT / "dist/helm/lockstep"
 ORACLES = pathlib.Path(os.environ.get("LOCKSTEP_ORACLES") or pathlib.Path.home() / ".cache/lockstep-oracles")
-HEALTHY_SECONDS = 60
+# Each pod of a rollout may wait twice for the DNS cache.
+HEALTHY_SECONDS = 400
 # An election, and a request that was sent to a member as it ended.
 PAUSE_SECONDS = 5
+# For scenarios that are not about certificates: handshakes take most of the CPU time of debug programs.
+PLAIN = {"peer": {"secureTransport": False}}
 
 
 class Release:
@@ -45,6 +48,13 @@ class Release:
         self.helm("upgrade", "--install", "lockstep", CHART, "--values=-", *flags, stdin=json.dumps(values))
         self.values = values
 
+    def apply_rendering(self, **values: object) -> None:
+        self.kubectl("apply", "-f-", stdin=self.helm("template", "lockstep", CHART, "-f-", stdin=json.dumps(values)))
+
+    def root_password(self) -> str:
+        template = '-o=go-template={{index .data "etcd-root-password" | base64decode}}'
+        return self.kubectl("get", "secret", "lockstep", template)
+
     def pod(self, ordinal: int) -> Pod:
         return self.kubelet.pods_of(self.namespace)[f"lockstep-{ordinal}"]
 
@@ -54,6 +64,31 @@ class Release:
     def lose_volume(self, ordinal: int) -> None:
         self.kubectl("delete", "pvc", f"data-lockstep-{ordinal}", "--wait=false", "--ignore-not-found")
         self.kubectl("delete", "pod", f"lockstep-{ordinal}")
+
+    def lose_everything(self) -> None:
+        self.helm("uninstall", "lockstep", "--cascade=foreground", "--wait")
+        self.kubectl("delete", "pvc", "--selector=app.kubernetes.io/instance=lockstep")
+
+    def evict(self, ordinal: int) -> None:
+        """What `kubectl drain` does with a pod. The nodes themselves are shared with other scenarios."""
+        pod = self.pod(ordinal)
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.name}}
+        self.plane.call("POST", f"{pod.api}/pods/{pod.name}/eviction", eviction)
+        assert pod.deleted.wait(30)
+
+    def lead(self, ordinal: int) -> None:
+        members = self.client.members(self.pod(0).sandbox.address)
+        [target] = [int(member["ID"]) for member in members if member["name"] == f"lockstep-{ordinal}"]
+        endpoints = ",".join(member["clientURLs"][0] for member in members)
+        self.pod(0).execute("lockstepctl", f"--endpoints={endpoints}", "move-leader", f"{target:x}")
+
+    def has_claims(self, count: int) -> None:
+        claims = self.kubectl("get", "pvc", "-o=name").split()
+        assert len(claims) == count, claims
+
+    def has_logged(self, ordinal: int, text: str) -> None:
+        log = self.kubelet.logs / f"{self.namespace}.lockstep-{ordinal}.log"
+        assert text in log.read_text(), f"pod {ordinal} has not logged {text!r}"
 
     def write(self) -> None:
         self.writer = Writer(self.client, self.addresses)
@@ -66,30 +101,33 @@ class Release:
 
     def remove(self) -> None:
         self.stop_writing()
-        self.kubectl("delete", "statefulsets,cronjobs,jobs", "--all", "--cascade=foreground")
+        self.kubectl("delete", "statefulsets,cronjobs,jobs", "--all", "--wait=false")
 
     @contextlib.contextmanager
-    def step(self, what: str, size: int) -> Iterator[None]:
+    def step(self, what: str, size: int, is_outage: bool = False) -> Iterator[None]:
         """After the block, the cluster must become healthy with `size` members, and have every acknowledged write.
-        Under a writer, it must keep its quorum all the time."""
+        Under a writer, it must keep its quorum all the time, unless the step is an outage."""
         began, ended, minorities = time.monotonic(), threading.Event(), []
         if self.writer:
             self.writer.take_longest_pause()
             threading.Thread(target=self.watch_quorum, args=(ended, minorities), daemon=True).start()
         try:
             yield
-            eventually(lambda: self.check_health(size), 2 * HEALTHY_SECONDS)
+            eventually(lambda: self.check_health(size), HEALTHY_SECONDS)
+            if is_outage and self.writer:
+                time.sleep(PAUSE_SECONDS)  # the pause must not count for the next step
         finally:
             ended.set()
         took = time.monotonic() - began
         pause = self.writer.take_longest_pause() if self.writer else 0
         self.written.update(self.writer.acknowledged if self.writer else [])
-        print(f"  {what}: healthy after {took:.0f} s; longest pause {pause:.1f} s; {len(self.written)} writes so far")
+        print(f"{self.namespace}: {what}: healthy after {took:.0f} s; longest pause {pause:.1f} s; "
+              f"{len(self.written)} writes so far")
         for ordinal in range(size):
             lost = self.written - self.client.keys(self.pod(ordinal).sandbox.address)
             assert not lost, f"member {ordinal} lacks {len(lost)} acknowledged writes"
-        assert not minorities, f"only a minority of the voters was running: {minorities[0]}"
-        assert took <= HEALTHY_SECONDS and pause <= PAUSE_SECONDS
+        assert is_outage or not minorities, f"only a minority of the voters was running: {minorities[0]}"
+        assert is_outage or pause <= PAUSE_SECONDS
 
     def check_health(self, size: int) -> None:
         found = self.plane.call("GET", f"/apis/apps/v1/namespaces/{self.namespace}/statefulsets/lockstep")
@@ -104,7 +142,7 @@ class Release:
 
     def watch_quorum(self, ended: threading.Event, minorities: list[dict[str, bool]]) -> None:
         """Notes the moments at which no member that runs knows of a running majority of its voters."""
-        while not ended.wait(0.25):
+        while not ended.wait(0.5):
             pods, views = self.kubelet.pods_of(self.namespace), []
             for pod in [pod for pod in pods.values() if pod.is_ready]:
                 with contextlib.suppress(AssertionError, OSError):

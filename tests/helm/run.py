@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
 """Installs the Helm chart and the plain manifest into a real control plane, and scales and damages them under a writer.
 
-    make image && .ci/oracles
+    .ci/oracles
     micromamba create -p target/k8s -c conda-forge kubernetes-server kubernetes-client kubernetes-helm
-    sudo tests/helm/run.py --programs target/k8s/bin [SCENARIO…]
+    sudo make test-helm [ARGS=SCENARIO…]
 
 helm, kubectl, kube-apiserver, kube-controller-manager and kube-scheduler are real. Stand-ins do the work of the
-kubelets, of a volume provisioner and of the cluster's DNS. They run each pod from the image's files, in a network
-namespace of its own. Nothing enforces network policies or limits of resources.
+kubelets, of a volume provisioner and of the cluster's DNS, which caches for 30 s. They run each pod from the image's
+files, in a network namespace of its own. Nothing enforces network policies or limits of resources.
 
 Needs root. Everything runs in namespaces without a link to the machine's network, and ends with the script.
 """
@@ -21,6 +21,7 @@ import subprocess
 import sys
 import tempfile
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 
 sys.dont_write_bytecode = True
 import network
@@ -39,6 +40,7 @@ def main() -> int:
     add("--image", type=path, default=ROOT / "target/lockstep-image.tar", help="the image to test")
     add("--former-image", type=path, help="the image of 0.3.0, for the former manifest; by default --image")
     add("--etcd", type=path, default=ORACLES / "3.6.18/etcd", help="the store of the control plane")
+    add("--jobs", type=int, default=5, help="how many scenarios run side by side; they mostly wait")
     add("--out", type=path, default=ROOT / "target/helm", help="where the logs go")
     args = parser.parse_args()
 
@@ -70,18 +72,24 @@ def play(args: argparse.Namespace, folder: pathlib.Path) -> int:
     former = Image(args.former_image, folder / "former") if args.former_image else image
     plane = ControlPlane(folder / "plane", args.etcd, args.out)
     kubelet = Kubelet(plane, {"localhost/lockstep:0.3.0": former, image.tag: image}, folder / "node", args.out)
-    names, failed = args.scenarios or list(SCENARIOS), 0
-    for name in names:
-        print(f"{name}:")
+
+    def fails(name: str) -> bool:
         release = Release(plane, kubelet, name)
         try:
             SCENARIOS[name](release)
             assert not kubelet.errors, kubelet.errors
         except (AssertionError, OSError, subprocess.SubprocessError):
-            failed += 1
-            print(traceback.format_exc(), release.kubectl("get", "pods,pvc,jobs"), *kubelet.errors, sep="\n")
+            found = release.kubectl("get", "pods,pvc,jobs")
+            print("\n".join([f"{name} has failed:", traceback.format_exc(), found, *kubelet.errors]))
             (args.out / f"{name}.events.log").write_text(release.kubectl("get", "events"))
-        release.remove()
+            return True
+        finally:
+            release.remove()
+        return False
+
+    names = args.scenarios or list(SCENARIOS)
+    with ThreadPoolExecutor(max(1, args.jobs)) as pool:
+        failed = sum(pool.map(fails, names))
     print(f"helm: {len(names) - failed} passed, {failed} failed; the logs are in {args.out}")
     return 1 if failed else 0
 

@@ -3,6 +3,7 @@
 `Image.start` runs this file as a program. That enters the container, and passes signals and the exit code on.
 """
 
+import copy
 import ctypes
 import json
 import os
@@ -30,6 +31,13 @@ class Image:
         self.config: dict = json.loads((folder / manifest["Config"]).read_text())["config"]
         for layer in manifest["Layers"]:
             subprocess.run(["tar", "-xpf", folder / layer, "--numeric-owner", "-C", self.root], check=True)
+
+    def with_programs(self, programs: tuple[pathlib.Path, ...], root: pathlib.Path) -> "Image":
+        other = copy.copy(self)
+        other.root = root
+        subprocess.run(["cp", "--archive", "--link", self.root, root], check=True)
+        subprocess.run(["install", *programs, root / "usr/local/bin"], check=True)
+        return other
 
     def start(self, command: list[str], env: dict[str, str], mounts: list[Mount], network: str, user: int,
               output: IO[bytes] | int) -> subprocess.Popen:

@@ -6,10 +6,13 @@ import time
 from collections.abc import Callable
 
 import bucket
+import rendering
+from arrivals import bitnami, released, snapshot
 from client import Client
 from commands import eventually, refused, run
 from control_plane import ZONES
-from release import CHART, ORACLES, ROOT, Release
+from quorum import drain, pending, relay, rendered
+from release import ORACLES, PLAIN, ROOT, Release
 
 NEW_CERTIFICATE = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
 
@@ -29,30 +32,30 @@ def volumes(release: Release) -> None:
     with release.step("upgrade", 3):
         release.apply(autoCompactionRetention="2h")
     assert release.pod(0) is not former and release.pod(0).secret("lockstep-peer-tls") == certificate
-    refused("cannot become", lambda: release.apply(auth={"peer": {"secureTransport": False}}))
+    refused("cannot become", lambda: release.apply(auth=PLAIN))
 
 
 def scaling(release: Release) -> None:
-    """Members come and go, and the one that stays never restarts."""
+    """Members come and go, their claims stay, and the first one never restarts."""
     with release.step("install", 3):
-        release.apply()
+        release.apply(auth=PLAIN)
     first = release.pod(0)
     release.write()
     for size in [5, 3, 1, 3]:
         with release.step(f"replicaCount={size}", size):
             release.apply(replicaCount=size)
-        eventually(lambda size=size: has_claims(release, size), 10)
-        lead(release, size - 1)
+        release.has_claims(5)
+        release.lead(size - 1)  # the next scale-down has to remove a leader
     assert release.pod(0) is first and first.restarts == 0
 
 
 def rollback(release: Release) -> None:
     """A rollback leaves claims of removed members, and `kubectl scale` to 0 deletes no data."""
     with release.step("install", 3):
-        release.apply("--wait")
+        release.apply("--wait", auth=PLAIN)
     release.write()
     with release.step("replicaCount=5, with an upgrade", 5):
-        release.apply("--wait", replicaCount=5, autoCompactionRetention="2h")
+        release.apply(replicaCount=5, autoCompactionRetention="2h")
     with release.step("roll back", 3):
         release.helm("rollback", "lockstep", 1)
     with release.step("replicaCount=5 over the old claims", 5):
@@ -62,7 +65,8 @@ def rollback(release: Release) -> None:
     release.stop_writing()
     with release.step("scale to 0 and back", 3):
         release.kubectl("scale", "statefulset/lockstep", "--replicas=0")
-        release.kubectl("wait", "--for=delete", "pods", "--selector=app.kubernetes.io/component=member")
+        release.kubectl("wait", "--for=delete", "pods", "--selector=app.kubernetes.io/component=member",
+                        "--timeout=120s")
         release.kubectl("scale", "statefulset/lockstep", "--replicas=3")
     with release.step("uninstall, and install over the volumes", 3):
         release.helm("uninstall", "lockstep", "--cascade=foreground", "--wait")
@@ -75,17 +79,14 @@ def secured(release: Release) -> None:
     ca, pods = make_ca(folder), f"*.lockstep-headless.{release.namespace}.svc.cluster.local"
     each_pod = [pods.replace("*", f"lockstep-{ordinal}") for ordinal in range(4)]
     for name, hosts in [("peers", [pods]), ("clients", ["lockstep", *each_pod])]:
-        cert, key = issue(folder, name, hosts)
-        release.kubectl("create", "secret", "generic", name, f"--from-file=ca.crt={ca}", f"--from-file=tls.crt={cert}",
-                        f"--from-file=tls.key={key}")
+        make_secret(release, ca, name, hosts)
     release.client.tls = ssl.create_default_context(cafile=ca)
     release.client.tls.load_cert_chain(*issue(folder, "writer", ["writer"]))
     client = {"secureTransport": True, "enableAuthentication": True, "existingSecret": "clients"}
     with release.step("install", 3):
         release.apply(auth={"peer": {"existingSecret": "peers"}, "client": client, "rbac": {"create": True}},
                       networkPolicy={"enabled": True})
-        template = '-o=go-template={{index .data "etcd-root-password" | base64decode}}'
-        release.client.password = release.kubectl("get", "secret", "lockstep", template)
+        release.client.password = release.root_password()
     anonymous = Client(release.client.tls)
     refused("kv/range", lambda: anonymous.keys(release.pod(0).sandbox.address))
     release.write()
@@ -112,21 +113,23 @@ def archive(release: Release) -> None:
 
 def use_archive(release: Release, settings: dict) -> None:
     with release.step("install", 3):
-        release.apply(archive=settings, auth={"rbac": {"create": True, "rootPassword": "secret"}})
+        auth = {"peer": peer_secret(release), "rbac": {"create": True, "rootPassword": "secret"}}
+        release.apply(archive=settings, auth=auth)
         release.client.password = "secret"
     release.write()
     with release.step("drill", 3):
         drill(release, "first")
-    with release.step("enable startFromArchive", 3):
-        release.apply(startFromArchive={"enabled": True})
     with release.step("delete pod 1 with its volume", 3):
         release.lose_volume(1)
     release.stop_writing()
     time.sleep(2)  # the last upload
-    with release.step("lose all volumes, and install again", 3):
-        release.helm("uninstall", "lockstep", "--cascade=foreground", "--wait")
-        release.kubectl("delete", "pvc", "--selector=app.kubernetes.io/instance=lockstep")
+    with release.step("lose all volumes, and restore the waiting pods", 3):
+        release.lose_everything()
         release.apply()
+        for ordinal in range(3):
+            eventually(lambda ordinal=ordinal: release.has_logged(ordinal, "has a cluster's data: restore it"), 120)
+        assert not release.addresses()
+        release.apply(startFromArchive={"enabled": True})
     release.write()
     with release.step("delete pod 2 of the restored cluster with its volume", 3):
         release.lose_volume(2)
@@ -152,7 +155,8 @@ def manifest(release: Release) -> None:
         urls = [f"http://lockstep-{ordinal}.lockstep-members:2380" for ordinal in range(3)]
         release.pod(0).execute("lockstepctl", "member", "retain", "--yes", *urls)
         release.kubectl("scale", "statefulset/lockstep", "--replicas=3")
-        release.kubectl("delete", "pvc", "data-lockstep-3", "data-lockstep-4")
+    with release.step("scale to 4, over the old claim", 4):
+        release.kubectl("scale", "statefulset/lockstep", "--replicas=4")
 
     other = Release(release.plane, release.kubelet, "other")
     with other.step("apply today's in another namespace", 3):
@@ -163,34 +167,8 @@ def manifest(release: Release) -> None:
 
 
 def values(release: Release) -> None:
-    """Values that are refused, and those whose objects need other operators: these are only rendered."""
-    def render(settings: str) -> str:
-        return release.helm("template", "lockstep", CHART, "--no-hooks", f"--set={settings}")
-
-    release.helm("lint", "--strict", CHART)
-    for settings, why in [
-        ("replicaCount=0", "replicaCount"),
-        ("replicas=3", "replicas"),
-        ("archive.interval=5", "interval"),
-        ("auth.client.secureTransport=true", "needs a certificate"),
-        ("auth.client.existingSecret=a", "but no TLS"),
-        ("auth.peer.existingSecret=a,auth.peer.issuerRef.name=b", "set one of them"),
-        ("auth.rbac.rootPassword=a", "authentication is off"),
-        ("auth.rbac.create=true,auth.peer.secureTransport=false", "with users"),
-        ("startFromArchive.enabled=true", "needs archive.url"),
-        ("archive.url=/a,archive.recipients={age1a}", "private key"),
-    ]:
-        refused(why, lambda settings=settings: render(settings))
-    for settings, wanted in [
-        ("metrics.podMonitor.enabled=true", f"replacement: lockstep/{release.namespace}/lockstep"),
-        ("replicaCount=1", '{path: "/readyz?exclude=store_intact",'),
-        ("replicaCount=2", "{path: /readyz,"),
-        ("metrics.prometheusRule.enabled=true", "alert: NoLeader"),
-        ("auth.peer.issuerRef.name=a", "secretName: lockstep-peer-tls\n  issuerRef"),
-        ("auth.client.secureTransport=true,auth.client.issuerRef.name=a", "- lockstep-8.lockstep-headless"),
-        ("autoCompactionMode=revision,autoCompactionRetention=10000000", 'value: "10000000"'),
-    ]:
-        assert wanted in render(settings), f"{settings} does not give {wanted}"
+    """The cases of rendering.py, and values whose objects the API server only checks."""
+    rendering.check()
     for settings in [
         "podAntiAffinityPreset=hard,nodeSelector.a=b,tolerations[0].operator=Exists,commonLabels.a=b,podLabels.c=d",
         "image.pullSecrets={a},persistence.storageClass=-,serviceAccount.create=false,pdb.create=false",
@@ -198,14 +176,17 @@ def values(release: Release) -> None:
         "extraEnvVars[0].name=ETCD_LOG_LEVEL,extraEnvVars[0].value=warn,networkPolicy.enabled=true",
         "archive.url=/a,extraVolumes[0].name=a,extraVolumeMounts[0].name=a,extraVolumeMounts[0].mountPath=/a",
         f"fullnameOverride={'a' * 60},archive.url=/a",
+        f"{rendering.SNAPSHOT},extraEnvVarsCM=a,extraEnvVarsSecret=b,pdb.minAvailable=51%,updateStrategy.type=OnDelete",
+        "global.compatibility.openshift.adaptSecurityContext=force,customLivenessProbe.tcpSocket.port=peer",
     ]:
-        release.kubectl("create", "--dry-run=server", "--warnings-as-errors", "-f-", stdin=render(settings))
+        objects = rendering.render(settings, namespace=release.namespace)
+        release.kubectl("create", "--dry-run=server", "--warnings-as-errors", "-f-", stdin=objects)
 
 
 def ephemeral(release: Release) -> None:
     """Without volumes and peer certificates, each restart is a rejoin."""
     with release.step("install", 3):
-        release.apply(persistence={"enabled": False}, auth={"peer": {"secureTransport": False}})
+        release.apply(persistence={"enabled": False}, auth=PLAIN)
     release.write()
     with release.step("upgrade", 3):
         release.apply(autoCompactionRetention="2h")
@@ -214,38 +195,55 @@ def ephemeral(release: Release) -> None:
 def majority(release: Release) -> None:
     """Two empty members of three start no cluster. They join the third one after its recovery."""
     with release.step("install", 3):
-        release.apply()
+        release.apply(auth=PLAIN)
     release.write()
     time.sleep(2)
     release.stop_writing()
     with release.step("lose two volumes, and recover", 3):
         release.kubectl("delete", "pvc", "data-lockstep-1", "data-lockstep-2", "--wait=false")
-        release.kubectl("delete", "pod", "lockstep-1", "lockstep-2")
+        release.kubectl("delete", "pod", "lockstep-1", "lockstep-2", "--now")  # else one would wait for the other
         for ordinal in [1, 2]:
-            eventually(lambda ordinal=ordinal: has_logged(release, ordinal, "its cluster has no quorum"))
+            eventually(lambda ordinal=ordinal: release.has_logged(ordinal, "its cluster has no quorum"), 120)
         release.pod(0).execute("lockstepctl", "cluster", "recover", "--yes")
 
 
-def has_claims(release: Release, count: int) -> None:
-    claims = release.kubectl("get", "pvc", "-o=name").split()
-    assert len(claims) == count, claims
-
-
-def has_logged(release: Release, ordinal: int, text: str) -> None:
-    assert text in release.pod(ordinal).log.read_text(), f"pod {ordinal} has not logged {text!r}"
-
-
-def lead(release: Release, ordinal: int) -> None:
-    """Makes this member the leader, so that the next scale-down has to remove a leader."""
-    members = release.client.members(release.pod(0).sandbox.address)
-    [target] = [int(member["ID"]) for member in members if member["name"] == f"lockstep-{ordinal}"]
-    endpoints = ",".join(member["clientURLs"][0] for member in members)
-    release.pod(0).execute("lockstepctl", f"--endpoints={endpoints}", "move-leader", f"{target:x}")
+def survivor(release: Release) -> None:
+    """Only the last volume is left, and nobody can log in for `cluster recover`."""
+    with release.step("install", 3):
+        release.apply(auth={"peer": peer_secret(release), "rbac": {"create": True}})
+        release.client.password = release.root_password()
+    release.write()
+    time.sleep(5)
+    release.stop_writing()
+    release.helm("uninstall", "lockstep", "--cascade=foreground", "--wait")
+    release.kubectl("delete", "pvc", "data-lockstep-0", "data-lockstep-1")
+    refused("beside the claim data-lockstep-2", lambda: release.apply(replicaCount=1))
+    with release.step("force a new cluster", 3):
+        release.apply()
+        eventually(lambda: release.has_logged(0, "its cluster has no quorum"), 120)
+        force = {"name": "ETCD_FORCE_NEW_CLUSTER", "value": "true"}
+        release.apply(updateStrategy={"type": "OnDelete"}, extraEnvVars=[force])
+        release.kubectl("delete", "pod", "lockstep-2")
+        release.kubectl("wait", "statefulset/lockstep", "--for=jsonpath={.status.readyReplicas}=3", "--timeout=240s")
+        release.apply(updateStrategy={}, extraEnvVars=[])
 
 
 def drill(release: Release, name: str) -> None:
     release.kubectl("create", "job", name, "--from=cronjob/lockstep-drill")
     release.kubectl("wait", f"job/{name}", "--for=condition=Complete", "--timeout=60s")
+
+
+def peer_secret(release: Release) -> dict:
+    """Values for `auth.peer`, with a key that is faster than the chart's."""
+    ca = make_ca(release.kubelet.folder / f"pki-{release.namespace}")
+    make_secret(release, ca, "peers", [f"*.lockstep-headless.{release.namespace}.svc.cluster.local"])
+    return {"existingSecret": "peers"}
+
+
+def make_secret(release: Release, ca: pathlib.Path, name: str, hosts: list[str]) -> None:
+    cert, key = issue(ca.parent, name, hosts)
+    release.kubectl("create", "secret", "generic", name, f"--from-file=ca.crt={ca}", f"--from-file=tls.crt={cert}",
+                    f"--from-file=tls.key={key}")
 
 
 def make_ca(folder: pathlib.Path) -> pathlib.Path:
@@ -264,6 +262,8 @@ def issue(folder: pathlib.Path, name: str, hosts: list[str]) -> tuple[pathlib.Pa
     return cert, key
 
 
+# The longest first.
 SCENARIOS: dict[str, Callable[[Release], None]] = {
-    it.__name__: it for it in [values, volumes, scaling, rollback, ephemeral, majority, secured, archive, manifest]
+    it.__name__: it for it in [rollback, archive, manifest, volumes, pending, bitnami, drain, relay, released, rendered,
+                               scaling, survivor, snapshot, secured, ephemeral, majority, values]
 }
