@@ -110,6 +110,15 @@ fn envelopes() -> impl Strategy<Value = Envelope> {
     })
 }
 
+/// Probes once kept such links full for good. Without relays, the gap is 4 s.
+#[test]
+fn probes_let_congested_links_recover() {
+    played(
+        "members 5\nuntil 30s\ndefaults server\nload put every 2s failover\n1s bandwidth *->* 800 bytes/s for 29s\n\
+         3s latency *->* by 1500ms for 3s\nexpect gap below 15s",
+    );
+}
+
 proptest! {
     #![proptest_config(soak::property(256, 1))]
 

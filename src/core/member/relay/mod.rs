@@ -22,6 +22,7 @@
 //!    all messages to the peer. The probes continue.
 //! 4. A direct echo ends a detour that has lasted at least E. A detour that returns no echo for four ticks is replaced.
 
+mod congestion;
 mod envelope;
 mod survey;
 mod throttle;
@@ -31,6 +32,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use lockstep_proto::raftpb::Message;
 
+use self::congestion::Congestion;
 pub use self::envelope::{Content, Envelope};
 use self::survey::Survey;
 pub use self::throttle::Throttle;
@@ -55,6 +57,7 @@ pub struct Relay {
     carried: BTreeMap<(u64, u64), u64>,
     leader: u64,
     survey: Survey,
+    congestion: Congestion,
 }
 
 /// What the caller must do, in the order given.
@@ -147,7 +150,8 @@ impl Relay {
         if self.links.values().any(|link| link.detour.is_some()) {
             self.survey.until = now + election;
         }
-        let surveys = self.survey.tick(now, time, election);
+        let may_probe = self.congestion.tick(now, election);
+        let surveys = self.survey.tick(now, time, election) && may_probe;
         for &peer in members.iter().filter(|peer| **peer != self.id) {
             let link = self.links.entry(peer).or_default();
             let was_heard = link.awaited.is_none();
@@ -177,7 +181,7 @@ impl Relay {
                 Some(detour) => **hop == detour.via,
                 None => **hop != self.id && age >= PATIENCE_TICKS && !mutation!(DetourNeverTried),
             };
-            let hops = members.iter().filter(|_| is_due).filter(is_tried);
+            let hops = members.iter().filter(|_| is_due && may_probe).filter(is_tried);
             effects.extend(hops.map(|hop| Effect::Send(probe.clone().hop(self.id, *hop).into())));
         }
         effects
@@ -193,6 +197,9 @@ impl Relay {
             return self.carry(from, envelope);
         }
         let (now, link) = (self.now, self.links.get_mut(&origin)?);
+        if let Content::Echo { tick } = envelope.content {
+            self.congestion.echoed(from, tick, now, self.election_ticks);
+        }
         match envelope.content {
             Content::Probe { .. } if origin == self.leader => self.survey.until = now + self.election_ticks,
             Content::Echo { tick } if from == origin => self.survey.echoed(origin, tick, now, time),
