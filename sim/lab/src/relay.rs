@@ -6,6 +6,7 @@
 use std::cell::RefCell;
 use std::convert::Infallible;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
@@ -17,12 +18,14 @@ use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use lockstep_host::net::peer_codec::{self, Decoder, Encoder, MessageDecoder, MsgAppV2Decoder};
 use lockstep_host::net::stream::Stream;
-use lockstep_host::net::tls::Protocol;
+use lockstep_host::net::tls::{Protocol, Server};
 use lockstep_proto::raftpb::Message;
 use lockstep_sim::health::LinkState;
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::task::spawn_local;
+use tokio::sync::oneshot;
+use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::sleep;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
@@ -51,14 +54,29 @@ async fn connection(lab: Rc<Lab>, to: u64, socket: TcpStream) -> Result<(), Erro
     socket.set_nodelay(true)?;
     let caller = Caller::of(&socket)?;
     let stream = match &lab.tls {
-        // Each peer dials a stopped member 20 times a second. On a busy machine, these handshakes would delay all links
-        // by more than an election timeout. Only a caller behind a cut must not notice the end of the process.
+        // This saves handshakes. Only a caller behind a cut must not notice the end of the process.
         Some(_) if lab.member(to).process.borrow().is_none() && !has_cut(&lab, to) => return Ok(()),
-        Some(tls) => Stream::Tls(Box::new(tls.server.accept(Stream::Tcp(socket)).await?)),
+        Some(tls) => handshake(tls.server.clone(), socket).await?,
         None => Stream::Tcp(socket),
     };
     let service = hyper::service::service_fn(|request| answer(lab.clone(), to, &caller, request));
     Ok(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await?)
+}
+
+/// Uses another thread. Each peer dials a member that refuses streams 20 times a second, and on a busy machine these
+/// handshakes would delay all links by more than an election timeout.
+async fn handshake(server: Arc<Server>, socket: TcpStream) -> Result<Stream, Error> {
+    // The handshake must end with this task, before the runtime's timers do.
+    let (_waits, is_dropped) = oneshot::channel::<()>();
+    let accepting = async move {
+        tokio::select! {
+            biased;
+            _ = is_dropped => None,
+            accepted = server.accept(Stream::Tcp(socket)) => Some(accepted),
+        }
+    };
+    let accepted = spawn_blocking(|| Handle::current().block_on(accepting)).await?;
+    Ok(Stream::Tls(Box::new(accepted.ok_or("the run has ended")??)))
 }
 
 fn has_cut(lab: &Lab, member: u64) -> bool {

@@ -7,7 +7,7 @@ use lockstep_host::net::tls::{Client, ClientSettings, Server, ServerSettings, Se
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 
 pub(crate) struct Tls {
-    pub server: Server,
+    pub server: Arc<Server>,
     pub client: Arc<Client>,
     /// For the members.
     pub flags: Vec<String>,
@@ -27,7 +27,7 @@ impl Tls {
         let common = Settings { trusted_ca_file, cert_file, key_file, ..Settings::default() };
         let server = Server::new(ServerSettings { common: common.clone(), ..ServerSettings::default() })?;
         Ok(Tls {
-            server,
+            server: Arc::new(server),
             client: Arc::new(Client::new(ClientSettings { common, ..ClientSettings::default() })?),
             flags,
         })
