@@ -82,8 +82,10 @@ drills! {
         |s| s.save().write("late").kill(ALL).restore(&[0, 1], "second").start(&[0, 1]).write("new").start(&[2]);
     a_restore_beside_old_wal_dirs: 3, WAL_DIR, ["late"], |s| s.save().write("late").restore(ALL, "second");
     a_majority_that_was_rolled_back: 3, "", [], |s| {
-        s.kill(&[1, 2]).copy(1).copy(2).start(&[1, 2]).write("late").write("later").stop(0);
-        s.wipe(&[1, 2]).put_copy(1, 1).put_copy(2, 2);
+        s.kill(&[1, 2]).copy(1).copy(2).start(&[1, 2]).write("late");
+        // The copies use that term again. If they wrote as many entries in it, Raft would take the logs for equal.
+        (0..20).for_each(|_| s.cluster.set(0, "filler", ""));
+        s.write("later").stop(0).wipe(&[1, 2]).put_copy(1, 1).put_copy(2, 2);
         // Their term must pass that of the lost writes.
         (0..3).for_each(|_| _ = s.start(&[1, 2]).await_health(1).await_health(2));
         s.start(&[0]).await_exit(0)
