@@ -11,6 +11,7 @@ mod discovery;
 pub mod exec;
 pub mod flags;
 mod guide;
+mod kubernetes_secrets;
 mod missing;
 pub mod offline;
 pub mod output;
@@ -102,6 +103,9 @@ fn execute(program: &str, args: Vec<Vec<u8>>) -> Result<(), Failure> {
     {
         emit(&complete::candidates(root, words));
         return Ok(());
+    }
+    if args.first().is_some_and(|name| name == kubernetes_secrets::COMMAND.as_bytes()) {
+        return kubernetes_secrets::run(&args[1..]);
     }
     // If a command line is refused, the reason is printed at once. If the program was called as `etcdutl`, it
     // prints the reason again before it ends, as etcdutl does.

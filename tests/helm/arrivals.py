@@ -1,6 +1,7 @@
 """Data that is older than the release: of Bitnami's chart, of an earlier chart, or in a snapshot."""
 
 import json
+import pathlib
 import shutil
 import time
 
@@ -51,14 +52,9 @@ def bitnami(release: Release) -> None:
 
 def released(release: Release) -> None:
     """A release of 0.4.0's chart and programs upgrades. That chart has ignored the storage class."""
-    folder = release.kubelet.folder / "released"
-    folder.mkdir()
-    run("git", "-c", f"safe.directory={ROOT}", "-C", ROOT, "archive", "-o", folder / "dist.tar", RELEASED, "dist")
-    run("tar", "-xf", folder / "dist.tar", "-C", folder)
-    release.kubelet.add_image("lockstep:0.4.0", ORACLES / RELEASED / "lockstepd", ORACLES / RELEASED / "lockstepctl")
     with release.step("install 0.4.0", 3):
         settings = "--set=auth.rbac.create=true,global.defaultStorageClass=ignored"
-        release.helm("install", "lockstep", folder / "dist/helm/lockstep", settings)
+        release.helm("install", "lockstep", released_chart(release), settings)
         release.client.password = release.root_password()
     release.write()
     with release.step("upgrade with --reuse-values", 3):
@@ -67,6 +63,16 @@ def released(release: Release) -> None:
     with release.step("replicaCount=4, with the same values", 4):
         release.apply(settings, replicaCount=4)
     assert release.root_password() == release.client.password
+
+
+def released_chart(release: Release) -> pathlib.Path:
+    """Also adds the chart's image."""
+    folder = release.kubelet.folder / f"chart-{release.namespace}"
+    folder.mkdir()
+    run("git", "-c", f"safe.directory={ROOT}", "-C", ROOT, "archive", "-o", folder / "dist.tar", RELEASED, "dist")
+    run("tar", "-xf", folder / "dist.tar", "-C", folder)
+    release.kubelet.add_image("lockstep:0.4.0", ORACLES / RELEASED / "lockstepd", ORACLES / RELEASED / "lockstepctl")
+    return folder / "dist/helm/lockstep"
 
 
 def snapshot(release: Release) -> None:

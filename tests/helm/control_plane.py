@@ -22,13 +22,14 @@ class ControlPlane:
         self.logs, self.token = logs, secrets.token_hex()
         cert, key, config = folder / "tls.crt", folder / "tls.key", folder / "kubeconfig"
         run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=kubernetes", "-addext",
-            "subjectAltName=IP:127.0.0.1", "-out", cert, "-keyout", key)
+            f"subjectAltName=IP:{GATEWAY}", "-out", cert, "-keyout", key)
+        self.ca = cert.read_text()
         self.tls = ssl.create_default_context(cafile=cert)
         (folder / "tokens").write_text(f"{self.token},admin,admin,system:masters\n")
         config.touch(0o600)
         config.write_text(json.dumps({
             "apiVersion": "v1", "kind": "Config", "current-context": "test",
-            "clusters": [{"name": "test", "cluster": {"server": f"https://127.0.0.1:{PORT}",
+            "clusters": [{"name": "test", "cluster": {"server": f"https://{GATEWAY}:{PORT}",
                                                       "certificate-authority": str(cert)}}],
             "users": [{"name": "test", "user": {"token": self.token}}],
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
@@ -37,7 +38,7 @@ class ControlPlane:
 
         self.start(etcd, f"--data-dir={folder}/etcd", "--unsafe-no-fsync", "--listen-client-urls=http://127.0.0.1:2379",
                    "--listen-peer-urls=http://127.0.0.1:2380", "--advertise-client-urls=http://127.0.0.1:2379")
-        self.start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--bind-address=127.0.0.1",
+        self.start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", f"--bind-address={GATEWAY}",
                    f"--advertise-address={GATEWAY}", f"--secure-port={PORT}", f"--tls-cert-file={cert}",
                    f"--tls-private-key-file={key}", f"--token-auth-file={folder}/tokens", "--authorization-mode=RBAC",
                    f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}",
@@ -62,7 +63,7 @@ class ControlPlane:
     def call(self, method: str, path: str, body: dict | None = None, allowed: tuple[int, ...] = ()) -> dict:
         """Returns the answer of the API server, or nothing if its status is one of the `allowed` errors."""
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
-        connection = http.client.HTTPSConnection("127.0.0.1", PORT, context=self.tls, timeout=30)
+        connection = http.client.HTTPSConnection(GATEWAY, PORT, context=self.tls, timeout=30)
         try:
             connection.request(method, path, body and json.dumps(body),
                                {"Authorization": f"Bearer {self.token}", "Content-Type": kind})

@@ -1,6 +1,7 @@
 """Stands in for the kubelets of all nodes, a provisioner of volumes, and the cluster's DNS."""
 
 import pathlib
+import tempfile
 import threading
 import time
 import traceback
@@ -34,7 +35,8 @@ class Kubelet:
     def add_image(self, name: str, *programs: pathlib.Path) -> str:
         """An image with these programs in the place of today's. Returns its tag."""
         tag = f"localhost/{name}"
-        self.images[tag] = next(iter(self.images.values())).with_programs(programs, self.folder / name)
+        root = pathlib.Path(tempfile.mkdtemp(dir=self.folder)) / "root"  # scenarios may add the same image
+        self.images[tag] = next(iter(self.images.values())).with_programs(programs, root)
         return tag
 
     def spawn(self, work: Callable[[], None]) -> None:

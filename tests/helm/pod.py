@@ -15,7 +15,7 @@ import time
 
 import network
 import runtime
-from control_plane import ControlPlane
+from control_plane import PORT, ControlPlane
 
 # The kubelet's pauses before the restarts of a container.
 BACKOFF_SECONDS = [0, 10, 20, 40, 80, 160, 300]
@@ -73,6 +73,11 @@ class Pod:
         """Returns whether the last run has succeeded."""
         code, attempt = 1, 0
         while not self.deleted.is_set():
+            try:
+                self.variables(container)
+            except (AssertionError, KeyError):  # a secret or its key is still missing
+                self.deleted.wait(1)
+                continue
             with open(self.log, "ab", buffering=0) as log:
                 log.write(f"--- {now()} {container['name']} starts at {self.sandbox.address}\n".encode())
                 self.process = self.start(container, None, {}, log.fileno())
@@ -156,7 +161,7 @@ class Pod:
         self.plane.call("PATCH", f"{self.api}/pods/{self.name}/status", patch, allowed=(404, 409))
 
     def variables(self, container: dict) -> dict[str, str]:
-        env: dict[str, str] = {}
+        env = {"KUBERNETES_SERVICE_HOST": network.GATEWAY, "KUBERNETES_SERVICE_PORT": str(PORT)}
         for source in container.get("envFrom", []):
             env.update(self.secret(source["secretRef"]["name"]))
         for variable in container.get("env", []):
@@ -182,6 +187,7 @@ class Pod:
                 path = self.plane.call("GET", f"/api/v1/persistentvolumes/{bound}")["spec"]["hostPath"]["path"]
             case {"secret": secret}:
                 data = self.secret(secret["secretName"])
+                assert all(item["key"] in data for item in secret.get("items", [])), secret
                 path.mkdir()
                 for item in secret.get("items") or [{"key": key, "path": key} for key in data]:
                     (path / item["path"]).write_text(data[item["key"]])
@@ -190,6 +196,12 @@ class Pod:
                 assert item["key"] in data, data
                 path.mkdir()
                 (path / item["path"]).write_text(data[item["key"]])
+            case {"projected": {"sources": [{"serviceAccountToken": _}, *_]}}:
+                account = f"{self.api}/serviceaccounts/{self.spec['serviceAccountName']}"
+                token = self.plane.call("POST", f"{account}/token", {"spec": {}})["status"]["token"]
+                path.mkdir()
+                for name, text in {"token": token, "ca.crt": self.plane.ca, "namespace": self.namespace}.items():
+                    (path / name).write_text(text)
             case {"emptyDir": _}:
                 path.mkdir()
             case other:

@@ -48,8 +48,9 @@ class Release:
         self.helm("upgrade", "--install", "lockstep", CHART, "--values=-", *flags, stdin=json.dumps(values))
         self.values = values
 
-    def apply_rendering(self, **values: object) -> None:
-        self.kubectl("apply", "-f-", stdin=self.helm("template", "lockstep", CHART, "-f-", stdin=json.dumps(values)))
+    def apply_rendering(self, *flags: str, **values: object) -> None:
+        objects = self.helm("template", "lockstep", CHART, "-f-", stdin=json.dumps(values))
+        self.kubectl("apply", "-f-", *flags, stdin=objects)
 
     def root_password(self) -> str:
         template = '-o=go-template={{index .data "etcd-root-password" | base64decode}}'

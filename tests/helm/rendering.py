@@ -13,6 +13,7 @@ from release import CHART
 
 PEERS = "auth.peer.existingSecret=peers"
 PLAIN = "auth.peer.existingSecret=,auth.peer.secureTransport=false"
+GENERATED = "auth.peer.existingSecret=,auth.rbac.create=true"
 SNAPSHOT = "startFromSnapshot.enabled=true,startFromSnapshot.existingClaim=a,startFromSnapshot.snapshotFilename=b"
 FORCE = "extraEnvVars[0].name=ETCD_FORCE_NEW_CLUSTER"
 OPENSHIFT = " --api-versions=security.openshift.io/v1"
@@ -31,8 +32,7 @@ REFUSED = [
     ("auth.client.secureTransport=true", "needs a certificate"),
     ("auth.client.existingSecret=a", "but no TLS"),
     ("auth.peer.issuerRef.name=b", "set one of them"),
-    ("auth.peer.existingSecret=", "another peer CA"),
-    ("auth.rbac.create=true", "another root password"),
+    (f"{GENERATED},adoptEtcdData=true", "keeps its password"),
     ("auth.rbac.rootPassword=a", "authentication is off"),
     ("auth.rbac.enabled=true", "authentication is off"),
     (f"auth.rbac.create=true,auth.rbac.rootPassword={'ä' * 37}", "72 bytes"),
@@ -46,6 +46,11 @@ REFUSED = [
 
 # Settings, a text, and how often the rendering has it. With an archive there are three pods: member, drill and job.
 RENDERED = [
+    (GENERATED, "kind: Secret", 0),
+    (f"{GENERATED} --no-hooks", 'sync-wave: "-1"', 4),
+    (f"{GENERATED},image.tag=0.4.0", "lockstep:0.4.0", 2),
+    (f"{GENERATED},auth.rbac.rootPassword=a", "resourceNames", 1),
+    ("auth.rbac.create=true,auth.rbac.rootPassword=a", "kind: Role", 0),
     ("metrics.podMonitor.enabled=true", "replacement: lockstep/store/lockstep", 1),
     (RULES, "alert: MemberMissing", 1),
     (f"{RULES},metrics.prometheusRule.onlyOwn=true", "alert: ", 2),
@@ -79,7 +84,7 @@ RENDERED = [
 # What parents such as APISIX and Milvus keep in the section of their etcd.
 OF_PARENT = {"prefix": "/a", "own": 1, "image": {"repository": "milvusdb/etcd", "tag": "3.5"},
              "service": {"port": 2400}, "persistence": {"storageClass": None, "accessMode": "ReadWriteOnce"},
-             "auth": {"tls": {"enabled": False}, "token": {"enabled": False}, "peer": {"existingSecret": "peers"}}}
+             "auth": {"tls": {"enabled": False}, "token": {"enabled": False}}}
 
 
 def render(settings: str, chart: pathlib.Path = CHART, namespace: str = "store") -> str:
@@ -90,13 +95,12 @@ def check() -> None:
     with tempfile.TemporaryDirectory() as folder:
         parent = pathlib.Path(folder)
         copy = shutil.copytree(CHART, parent / "charts/lockstep", symlinks=True)
-        run("helm", "lint", "--strict", copy, f"--set={PEERS}")
+        run("helm", "lint", "--strict", copy)
         for settings, why in REFUSED:
             refused(why, lambda settings=settings: render(settings, copy))
         for settings, text, count in RENDERED:
             assert render(settings, copy).count(text) == count, f"{settings} does not give {count} of {text}"
-        secured = "auth.rbac.create=true,auth.rbac.rootPassword=a"
-        assert render(secured) == render(secured)
+        assert render(GENERATED) == render(GENERATED)
         check_parent(parent)
 
 
@@ -110,7 +114,7 @@ def check_parent(parent: pathlib.Path) -> None:
     write("values.yaml", json.dumps({"etcd": OF_PARENT}))
     write("templates/own.yaml", 'secret: {{ template "common.names.fullname" .Subcharts.etcd }}')
     rendering = render("", parent)
-    for text in ["secret: lockstep-etcd", "name: client, port: 2400", '"localhost/lockstep:']:
+    for text in ["secret: lockstep-etcd", "name: client, port: 2400", '"localhost/lockstep:', "lockstep-etcd-secrets"]:
         assert text in rendering, f"the parent's rendering lacks {text}"
     refused("use archive.url", lambda: render("etcd.disasterRecovery.enabled=true", parent))
     write("charts/z/Chart.yaml", json.dumps({**about, "name": "z"}))

@@ -38,7 +38,9 @@ autoDefrag: true
 auth:
   peer:
     secureTransport: true # cannot change after the installation
-    # Without a secret or an issuer, `helm install` generates a certificate for 100 years, and discards the CA's key.
+    # Without a secret or an issuer, the chart generates a certificate for 100 years, and discards the CA's key.
+    # Under `helm template`, a job does that, and generates the password. It has a service account and a role of its
+    # own, must reach the API server, and needs an image of 0.5 or later. In Argo CD, it runs in the wave -1.
     existingSecret: ""
     issuerRef: {} # of cert-manager: {name: …, kind: …}
     certFilename: tls.crt # the keys of existingSecret
@@ -55,7 +57,7 @@ auth:
     caFilename: ca.crt # "": the chart's jobs trust the CAs of the image
   rbac:
     create: false # creates the user root, and enables authentication
-    rootPassword: "" # up to 72 bytes; without a secret, `helm install` generates one. An existing root keeps its own
+    rootPassword: "" # up to 72 bytes; without a secret, the chart generates one. An existing root keeps its own
     existingSecret: "" # the password must not end with a newline
     existingSecretPasswordKey: etcd-root-password
 

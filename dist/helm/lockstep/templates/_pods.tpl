@@ -19,8 +19,13 @@ metadata:
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
+  {{- if eq (last .) "secrets" }}
+  serviceAccountName: {{ include "lockstep.fullname" $ }}-secrets
+  automountServiceAccountToken: true
+  {{- else }}
   serviceAccountName: {{ include "lockstep.serviceAccount" $ | quote }}
   automountServiceAccountToken: false
+  {{- end }}
   enableServiceLinks: false {{- /* a Service named etcd would set ETCD_ variables */}}
   {{- include "lockstep.securityContext" (list $ $values.podSecurityContext) | nindent 2 }}
   {{- $secrets := list }}

@@ -1,15 +1,10 @@
 {{- $name := include "lockstep.fullname" . }}
 {{- $auth := .Values.auth }}
 {{- $pods := printf "*.%s" (include "lockstep.domain" .) }}
-{{- $isBlind := include "lockstep.seesCluster" . | empty }}
-{{- $blind := "without a cluster to look at, as under `helm template` and Argo CD, each rendering would make another" }}
+{{- $isBlind := include "lockstep.seesCluster" . | empty }}{{/* then generator.yaml generates the secrets */}}
 
-{{- if and $auth.peer.secureTransport (not $auth.peer.existingSecret) (not $auth.peer.issuerRef) }}
+{{- if and $auth.peer.secureTransport (not $auth.peer.existingSecret) (not $auth.peer.issuerRef) (not $isBlind) }}
 {{- $data := (lookup "v1" "Secret" .Release.Namespace (print $name "-peer-tls")).data }}
-{{- if $isBlind }}
-{{- $advice := printf "If the cluster runs, use a copy of its secret %s-peer-tls" $name }}
-{{- fail (printf "%s peer CA: set auth.peer.existingSecret or auth.peer.issuerRef. %s" $blind $advice) }}
-{{- end }}
 {{- if not $data }}
 {{- /* The CA's key is not kept, so it signs no other certificate. Nothing renews this one: it lasts 100 years. */}}
 {{- $ca := genCA (print $name "-peer-ca") 36500 }}
@@ -32,12 +27,11 @@ data: {{- toYaml $data | nindent 2 }}
 {{- $kept := get $data $key | default (eq (len $data) 1 | ternary (values $data | first) "") }}
 {{- if not (or $kept $auth.rbac.rootPassword) }}
 {{- $advice := "set auth.rbac.existingSecret or auth.rbac.rootPassword" }}
-{{- if $isBlind }}
-{{- fail (printf "%s root password: %s. If the cluster runs, use a copy of its secret %s" $blind $advice $name) }}
-{{- else if or .Values.adoptEtcdData (.Values.startFromSnapshot).enabled }}
+{{- if or .Values.adoptEtcdData (.Values.startFromSnapshot).enabled }}
 {{- fail (printf "a user root in the existing data keeps its password, so none is generated: %s" $advice) }}
 {{- end }}
 {{- end }}
+{{- if or $auth.rbac.rootPassword (not $isBlind) }}
 ---
 apiVersion: v1
 kind: Secret
@@ -47,6 +41,7 @@ metadata:
     helm.sh/resource-policy: keep # the volumes and the archive outlast the release, and have this password
 data:
   {{ quote $key }}: {{ coalesce (b64enc $auth.rbac.rootPassword) $kept (randAlphaNum 32 | b64enc) | quote }}
+{{- end }}
 {{- end }}
 
 {{- range $port, $tls := pick $auth "peer" "client" }}

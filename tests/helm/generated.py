@@ -1,0 +1,60 @@
+"""The secrets of renderings without a cluster, which a job generates."""
+
+from arrivals import released_chart
+from commands import eventually
+from release import Release
+
+USERS = {"rbac": {"create": True}}
+PRUNE = ["--prune", "--selector=app.kubernetes.io/instance=lockstep", "--prune-allowlist=core/v1/Secret"]
+
+
+def generated(release: Release) -> None:
+    """Later renderings change no secret. Lost secrets are replaced, and a job reports the wrong password."""
+    with release.step("apply a rendering", 3):
+        release.apply_rendering(auth=USERS)
+        release.client.password = eventually(release.root_password, 120)
+    first = secrets(release)
+    release.write()
+    with release.step("apply it again, and prune", 3):
+        apply_and_wait(release, *PRUNE, auth=USERS)
+    assert secrets(release) == first
+    release.stop_writing()
+
+    release.kubectl("delete", "secrets", "--all")
+    apply_and_wait(release, auth=USERS)
+    assert all(new != old for new, old in zip(secrets(release), first, strict=True))
+
+    def is_reported() -> None:
+        logs = release.kubelet.logs.glob(f"{release.namespace}.lockstep-retain-*.log")
+        assert any("invalid user ID or password" in log.read_text() for log in logs)
+
+    eventually(is_reported, 120)
+
+
+def inherited(release: Release) -> None:
+    """The secrets of a rendering of 0.4.0 outlast today's, its pruning, and another key for the password."""
+    with release.step("apply a rendering of 0.4.0", 1):
+        settings = "--set=replicaCount=1,auth.rbac.create=true"
+        objects = release.helm("template", "lockstep", released_chart(release), settings, "--no-hooks")
+        release.kubectl("apply", "-f-", stdin=objects)
+        release.client.password = release.root_password()
+    first = secrets(release)
+    with release.step("apply today's, and then prune", 1):
+        for flags in [[], PRUNE]:
+            apply_and_wait(release, *flags, replicaCount=1, auth=USERS)
+    assert secrets(release) == first
+    assert release.kubectl("get", "secrets", "-o=yaml").count("Prune=false") == 2
+    with release.step("change the password's key", 1):
+        apply_and_wait(release, replicaCount=1, auth={"rbac": {"create": True, "existingSecretPasswordKey": "other"}})
+    assert release.pod(0).secret("lockstep")["other"] == release.client.password
+
+
+def secrets(release: Release) -> list[dict[str, str]]:
+    return [release.pod(0).secret(name) for name in ["lockstep", "lockstep-peer-tls"]]
+
+
+def apply_and_wait(release: Release, *flags: str, **values: object) -> None:
+    release.kubectl("delete", "jobs", "--all")  # as their time limit does
+    release.apply_rendering(*flags, **values)
+    [job] = [name for name in release.kubectl("get", "jobs", "-o=name").split() if "-secrets-" in name]
+    release.kubectl("wait", job, "--for=condition=Complete", "--timeout=120s")
