@@ -1,7 +1,7 @@
 //! Decides when the start of a member is complete. A playbook then goes on to the next member, and may stop it.
 
 use super::membership::guard::Local;
-use super::membership::{Member, Membership};
+use super::membership::{Member, Membership, replica};
 use super::repair::rejoin;
 
 /// A member that has been without a leader for so long may lack the next member for its quorum.
@@ -24,7 +24,7 @@ impl Awaited {
         let unlisted =
             Member { id: local.member_id, peer_urls: peer_urls.to_vec(), is_learner: true, ..Member::default() };
         match membership.member(local.member_id) {
-            _ if mutation!(ReadyBeforeVote) => Awaited::Service,
+            _ if replica::is_replica(membership, local.member_id) || mutation!(ReadyBeforeVote) => Awaited::Service,
             own if rejoin::is_to_be_promoted(local.cluster_id, own.unwrap_or(&unlisted)) => Awaited::Promotion,
             Some(own) if own.is_learner || !own.client_urls.is_empty() => Awaited::Service,
             None if joins => Awaited::Service,

@@ -40,6 +40,17 @@ rows! {
         faults: ["split"],
     }
 
+    /// A leader and a replica that are cut off together serve stale reads.
+    ReplicaConfirmsRead "replica-confirms-read" {
+        about: "a leader and a replica confirm a read without the other voters",
+        source: "thesis 6.4",
+        checkers: UNCONFIRMED,
+        trigger: ABSENCES,
+        members: 3,
+        knobs: [("clients", 8), ("think_most_ms", 50), ("fault_every_ms", 500)],
+        faults: ["replica", "split"],
+    }
+
     /// Reads rely on the leader's lease instead of a round of heartbeats. A leader that was paused or cut off, or
     /// whose clock is slow, serves values that its successor has overwritten.
     LeaseReads "lease-reads" {

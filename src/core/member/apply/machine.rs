@@ -22,8 +22,8 @@ use crate::interop::wal::request::v2_steps;
 use crate::member::auth::{Auth, Identity};
 use crate::member::error::EtcdError;
 use crate::member::lease::{Change as LeaseChange, Table};
-use crate::member::membership::Membership;
 use crate::member::membership::generation::{Generation, Rules};
+use crate::member::membership::{Membership, replica};
 use crate::member::portable;
 use crate::member::raft::SnapshotMeta;
 use crate::member::tenants::Tenants;
@@ -50,6 +50,8 @@ pub struct Applier {
     /// This member's own limit on the number of learners; see [`Membership::set_max_learners`].
     max_learners: Option<u64>,
     /// This member's own minimum TTL of a lease; see [`Applier::set_min_lease_ttl`].
+    /// This member's ID, if it runs with `--replica`.
+    replica: Option<u64>,
     min_lease_ttl_s: i64,
     portions: Portions,
     /// Answers to requests that exceeded the quota. They wait for the `NOSPACE` alarm, or for a compaction.
@@ -107,6 +109,7 @@ impl Applier {
             v2,
             quota_bytes: None,
             max_learners: None,
+            replica: None,
             min_lease_ttl_s: 1,
             portions: Portions::default(),
             out_of_space: Vec::new(),
@@ -147,9 +150,9 @@ impl Applier {
         let gone: Arc<[LeaseChange]> = self.leases.ids().map(|id| LeaseChange::Revoked { id }).collect();
         let term = store.view().term();
         let (quota_bytes, max_learners, portions) = (self.quota_bytes, self.max_learners, self.portions);
-        let min_lease_ttl_s = self.min_lease_ttl_s;
+        let (min_lease_ttl_s, replica) = (self.min_lease_ttl_s, self.replica);
         let defragmenting = std::mem::take(&mut self.defragmenting);
-        let mut next = Applier { quota_bytes, min_lease_ttl_s, portions, ..Applier::new(store)? };
+        let mut next = Applier { quota_bytes, replica, min_lease_ttl_s, portions, ..Applier::new(store)? };
         next.v2.succeed(*std::mem::take(&mut self.v2));
         let logged_out = Arc::make_mut(&mut next.auth).succeed(&self.auth);
         Arc::make_mut(&mut next.membership).succeed(&self.membership);
@@ -185,6 +188,11 @@ impl Applier {
 
     pub fn set_portions(&mut self, portions: Portions) {
         self.portions = portions;
+    }
+
+    /// Sets `--replica` for the member with this ID. Until it has a vote, only the voters' quotas raise `NOSPACE`.
+    pub fn set_replica(&mut self, id: u64) {
+        self.replica = Some(id);
     }
 
     /// Sets this member's `--max-learners`. It applies to membership changes that do not contain a limit
@@ -428,6 +436,11 @@ impl Applier {
             let (voters, learners) = (&conf_state.voters, &conf_state.learners);
             let json = serde_json::json!({ "voters": voters, "learners": learners, "auto_leave": false });
             self.store.bucket_put(Bucket::Meta, CONF_STATE_KEY, json.to_string().as_bytes());
+            let is_addition = change.r#type() == raftpb::ConfChangeType::ConfChangeAddLearnerNode;
+            if is_addition && learners.len() as u64 > self.max_learners.unwrap_or(u64::MAX) {
+                // Replicas have raised the limit. An etcd would refuse this change.
+                self.set_fence(step);
+            }
             step.conf_changes.push(Effect::ConfChange(change));
         }
         if matches!(changed, Err(EtcdError::MemberNotEnoughStarted | EtcdError::MemberBadUrls)) {
@@ -463,12 +476,15 @@ impl Applier {
         }
         let Some(command) = Command::of(&request) else { unreachable!("entry::read accepts no other request") };
         let by = request.header.as_ref().map(|h| Identity { user: &h.username, revision: h.auth_revision });
-        let fits = alarm::fits_quota(self.quota_bytes, self.store.size_bytes(), command);
+        let fits = alarm::fits_quota(self.quota_bytes, self.store.size_bytes(), command)
+            || self.replica.is_some_and(|own| replica::lacks_vote(&self.membership, own));
         if Fence::is_needed(command, &self.membership) {
             self.set_fence(step);
         }
         if let Command::SetAttributes(set, _) = command {
-            Arc::make_mut(&mut self.membership).learn_history(&mut self.store, set.member_id, request.header.as_ref());
+            let membership = Arc::make_mut(&mut self.membership);
+            membership.learn_history(&mut self.store, set.member_id, request.header.as_ref());
+            membership.learn_role(set.member_id, request.header.as_ref());
         }
         let refusal = self.alarms.refusal(command, || self.membership.rules(id));
         let refusal = refusal.or_else(|| self.permit(by.unwrap_or_default(), command).err());

@@ -26,6 +26,9 @@ pub trait Failover {
     /// Call this before each tick, and when a route has changed.
     fn set_links(&mut self, links: Links);
 
+    /// Call this before each tick, with the [`ids`](crate::member::membership::replica::ids) that are applied.
+    fn set_replicas(&mut self, replicas: Vec<u64>);
+
     /// The leader that clients are told of, and its term. Raft forgets the leader in each routine election, but clients
     /// take `no leader` as final. So this is `None` only after an election time-out without a leader.
     fn recent_leader(&self) -> Option<(u64, u64)>;
@@ -40,6 +43,10 @@ pub trait Failover {
 impl Failover for ConsensusStage {
     fn set_links(&mut self, links: Links) {
         self.consensus.set_links(links);
+    }
+
+    fn set_replicas(&mut self, replicas: Vec<u64>) {
+        self.consensus.set_replicas(replicas);
     }
 
     fn recent_leader(&self) -> Option<(u64, u64)> {

@@ -9,13 +9,13 @@ use lockstep_proto::etcdserverpb::{AlarmMember, InternalRaftRequest};
 use super::compaction_request;
 use super::compactor::Compactor;
 use super::corruption::{
-    self, Answers, CompactionCheck, Findings, Hashed, Input, PeriodicCheck, Question, Step, Verdict,
+    self, Answers, CompactionCheck, Findings, Hashed, Input, PeriodicCheck, Question, Rule, Step, Verdict,
 };
 use super::defrag::{File, Turn};
 use super::hashes::CompactionHashes;
 use super::quota::{self, Effect, Quota, Usage};
 use crate::member::error::EtcdError;
-use crate::member::membership::Membership;
+use crate::member::membership::{Membership, replica};
 use crate::member::tenants::Tenants;
 use crate::member::tenants::history::{self, Space};
 use crate::mvcc::HashKv;
@@ -54,7 +54,7 @@ pub enum Action {
     CatchUp,
     /// Run [`corruption::own_hash`], for [`Outcome::Hashed`].
     Hash,
-    /// After the pause, ask all peers for their hashes up to this revision, for [`Outcome::Peers`].
+    /// After the pause, ask the [`replica::witnesses`] for their hashes up to this revision, for [`Outcome::Peers`].
     AskPeers { revision: i64, pause_ms: u64 },
     /// Look at the store's file, for [`Outcome::Measured`].
     Measure,
@@ -88,6 +88,8 @@ pub enum Note {
     CompactionCheckBegun,
     CompactionCompared(HashKv, Verdict),
     CompactionCheckEnded,
+    /// The data of this replica differs from the voters'. An alarm would stop their writes, so the replica stops.
+    ReplicaDiffers,
     AlarmFailed {
         member: u64,
         error: EtcdError,
@@ -108,7 +110,7 @@ pub struct CompactorJob {
     proposed: Option<i64>,
 }
 
-/// Runs a [`PeriodicCheck`] in each interval in which the member leads.
+/// Runs a [`PeriodicCheck`] in each interval in which the member leads, or is a replica.
 pub struct PeriodicCheckJob {
     member: u64,
     interval_ms: u64,
@@ -117,8 +119,9 @@ pub struct PeriodicCheckJob {
     corrupt: Option<u64>,
 }
 
-/// Runs a [`CompactionCheck`] in each interval in which the member leads.
+/// Runs a [`CompactionCheck`] in each interval in which the member leads, or is a replica.
 pub struct CompactionCheckJob {
+    member: u64,
     interval_ms: u64,
     hashes: CompactionHashes,
     check: CompactionCheck,
@@ -197,8 +200,9 @@ impl Routine for PeriodicCheckJob {
     }
 
     fn step(&mut self, facts: &Facts, outcome: Outcome, notes: &mut Vec<Note>) -> Action {
+        let is_replica = replica::is_replica(&facts.membership, self.member);
         let step = match outcome {
-            Outcome::Due if facts.leads => {
+            Outcome::Due if facts.leads || is_replica => {
                 let (check, step) = PeriodicCheck::begin(self.member);
                 self.check = check;
                 step
@@ -219,6 +223,13 @@ impl Routine for PeriodicCheckJob {
             Step::Hash => Action::Hash,
             Step::AskPeers { revision } => Action::AskPeers { revision, pause_ms: 0 },
             Step::CatchUp => Action::CatchUp,
+            Step::Done(findings) if is_replica => {
+                let differing = findings.mismatches.iter().filter(|mismatch| mismatch.rule == Rule::Hash).count();
+                let is_outvoted = 2 * differing > replica::witnesses(&facts.membership, self.member).count();
+                notes.push(Note::HashesCompared(findings));
+                notes.extend(is_outvoted.then_some(Note::ReplicaDiffers));
+                Action::Rest
+            }
             Step::Done(findings) => {
                 self.corrupt = findings.corrupt();
                 notes.push(Note::HashesCompared(findings));
@@ -231,7 +242,7 @@ impl Routine for PeriodicCheckJob {
 impl CompactionCheckJob {
     pub fn new(member: u64, interval_ms: u64, hashes: CompactionHashes) -> CompactionCheckJob {
         let check = CompactionCheck::new(member);
-        CompactionCheckJob { interval_ms, hashes, check, question: None, corrupt: VecDeque::new() }
+        CompactionCheckJob { member, interval_ms, hashes, check, question: None, corrupt: VecDeque::new() }
     }
 }
 
@@ -241,16 +252,21 @@ impl Routine for CompactionCheckJob {
     }
 
     fn step(&mut self, facts: &Facts, outcome: Outcome, notes: &mut Vec<Note>) -> Action {
+        let is_replica = replica::is_replica(&facts.membership, self.member);
         match outcome {
-            Outcome::Due if facts.leads => {
+            Outcome::Due if facts.leads || is_replica => {
                 notes.push(Note::CompactionCheckBegun);
                 self.question = self.check.begin(self.hashes.comparable());
             }
             Outcome::Due | Outcome::Hashed(_) | Outcome::Measured(_) | Outcome::Defragmented => return Action::Rest,
             Outcome::Peers(answers) => {
                 let (verdict, next) = self.check.answered(&answers);
-                if let Verdict::Corrupt(members) = &verdict {
-                    self.corrupt.extend(members);
+                match &verdict {
+                    Verdict::Corrupt(members) if !is_replica => self.corrupt.extend(members),
+                    Verdict::Corrupt(members) if members.contains(&self.member) || answers.len() == 1 => {
+                        notes.push(Note::ReplicaDiffers)
+                    }
+                    _ => {}
                 }
                 notes.extend(self.question.map(|asked| Note::CompactionCompared(asked.ours, verdict)));
                 self.question = next;

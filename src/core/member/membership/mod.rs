@@ -10,6 +10,7 @@ pub mod guard;
 pub mod history;
 pub mod ids;
 pub mod reconfigure;
+pub mod replica;
 pub mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,6 +103,8 @@ pub struct Membership {
     /// The newest generation of log entries that a member can apply, for each member that has announced one; see
     /// [`generation`].
     generations: BTreeMap<u64, u64>,
+    /// Whether a member runs with `--replica`, for each member that has said so; see [`replica`].
+    replica_flags: BTreeMap<u64, bool>,
     /// The rules for an etcd's entries while no announcement is known: an etcd's store has none.
     pub(crate) assumed_rules: generation::Rules,
     /// For each member: how often it has asked the others to announce their generations again. The count starts
@@ -112,7 +115,7 @@ pub struct Membership {
     max_learners: Option<u64>,
 }
 
-/// The JSON of a member in the store: that of etcd, with an additional field. A release that does not know this
+/// The JSON of a member in the store: that of etcd, with additional fields. A release that does not know a
 /// field drops it when it writes the member again.
 #[derive(Serialize, Deserialize)]
 struct Row {
@@ -120,6 +123,8 @@ struct Row {
     member: Member,
     #[serde(rename = "lockstepGeneration", default, skip_serializing_if = "is_zero")]
     generation: u64,
+    #[serde(rename = "lockstepReplica", default, skip_serializing_if = "Option::is_none")]
+    replica_flag: Option<bool>,
 }
 
 /// Replaces the member in a row of the store, and keeps the rest of the row.
@@ -133,11 +138,12 @@ impl Membership {
     pub fn load(store: &impl Buckets) -> Result<Membership, Error> {
         let mut membership = Membership { history: History::load(store)?, ..Membership::default() };
         for (key, value) in store.entries(Bucket::Members)? {
-            let Row { member, generation } = serde_json::from_slice(&value)
+            let Row { member, generation, replica_flag } = serde_json::from_slice(&value)
                 .map_err(|e| Error::Storage(format!("member {} is not JSON: {e}", String::from_utf8_lossy(&key))))?;
             if generation > 0 {
                 membership.generations.insert(member.id, generation);
             }
+            membership.replica_flags.extend(replica_flag.map(|flag| (member.id, flag)));
             membership.members.insert(member.id, member);
         }
         for (key, _) in store.entries(Bucket::MembersRemoved)? {
@@ -254,6 +260,7 @@ impl Membership {
                 }
                 self.members.remove(&id);
                 self.generations.remove(&id);
+                self.replica_flags.remove(&id);
                 self.removed.insert(id);
                 store.bucket_delete(Bucket::Members, hex(id).as_bytes());
                 store.bucket_put(Bucket::MembersRemoved, hex(id).as_bytes(), b"removed");
@@ -310,7 +317,8 @@ impl Membership {
     }
 
     fn save(&mut self, store: &mut Store, member: Member) {
-        let row = Row { generation: self.generation(member.id), member };
+        let replica_flag = self.replica_flags.get(&member.id).copied();
+        let row = Row { generation: self.generation(member.id), replica_flag, member };
         let json = serde_json::to_vec(&row).expect("strings and numbers");
         store.bucket_put(Bucket::Members, hex(row.member.id).as_bytes(), &json);
         self.members.insert(row.member.id, row.member);

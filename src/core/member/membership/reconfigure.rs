@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use lockstep_proto::raftpb::{ConfChange, ConfChangeType};
 
 use super::generation::Generation;
-use super::{ChangeContext, Member, Membership, ids};
+use super::{ChangeContext, Member, Membership, ids, replica};
 use crate::member::error::EtcdError;
 
 /// A member counts as healthy after it has been connected for this long.
@@ -20,7 +20,7 @@ const PROGRESS_TICKS: u64 = 3;
 /// A change that a client asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Adds a voter or a learner. `max_learners` is `--max-learners` of the member that is asked.
+    /// Adds a voter or a learner. `max_learners` is the limit of the member that is asked, replicas included.
     Add {
         member: Member,
         max_learners: Option<u64>,
@@ -154,10 +154,10 @@ impl Checks<'_> {
     }
 
     /// `--auto-promote-learners`: the learners whose promotion this member tries now. Learners that have not published
-    /// their attributes are skipped, because they may never have run.
+    /// their attributes are skipped, because they may never have run. So are replicas.
     pub fn learners_to_promote(&self) -> Vec<u64> {
         let learners = self.membership.learners().filter(|m| self.leader == self.local && m.is_started());
-        learners.map(|m| m.id).collect()
+        learners.map(|m| m.id).filter(|id| !replica::has_flag(self.membership, *id)).collect()
     }
 
     /// The way of a promotion from this follower to its leader. `has_users` says that authentication is enabled.

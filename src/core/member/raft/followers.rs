@@ -119,19 +119,24 @@ impl Followers {
         }
     }
 
-    /// The index up to which no follower needs the log, or `None` if no follower needs any part of the log. A
+    /// For each follower that needs a part of the log: its id, and the index up to which it does not. A
     /// follower that has responded within the last `patience_ticks` needs the entries after its match index. But
     /// entries up to `catch_up_floor` are not kept for it: if it needs them, it is sent a snapshot.
-    pub(super) fn needed(&self, raft: &Raft<Log>, catch_up_floor: u64, patience_ticks: u64) -> Option<u64> {
-        let needed = raft.prs().iter().filter_map(|(id, progress)| {
+    pub(super) fn needed(
+        &self,
+        raft: &Raft<Log>,
+        catch_up_floor: u64,
+        patience_ticks: u64,
+    ) -> impl Iterator<Item = (u64, u64)> {
+        raft.prs().iter().filter_map(move |(id, progress)| {
             let follower = self.known.get(id);
             let responds = follower.is_none_or(|follower| self.ticks - follower.last_response <= patience_ticks);
-            match follower.and_then(|follower| follower.after_snapshot) {
+            let needed = match follower.and_then(|follower| follower.after_snapshot) {
                 _ if progress.state == ProgressState::Snapshot => Some(progress.pending_snapshot),
                 Some(after) => Some(progress.matched.max(after.index)),
                 None => responds.then(|| progress.matched.max(catch_up_floor)),
-            }
-        });
-        needed.min()
+            };
+            Some((*id, needed?))
+        })
     }
 }

@@ -56,6 +56,7 @@ pub struct Relay {
     /// When this member last carried an echo to the first peer, from the second.
     carried: BTreeMap<(u64, u64), u64>,
     leader: u64,
+    replicas: Vec<u64>,
     survey: Survey,
     congestion: Congestion,
 }
@@ -95,6 +96,11 @@ struct Detour {
 impl Relay {
     pub fn new(id: u64, election_ticks: u64) -> Relay {
         Relay { id, election_ticks, ..Relay::default() }
+    }
+
+    /// Replicas use only direct links, and carry nothing. This member may be among them.
+    pub fn set_replicas(&mut self, replicas: Vec<u64>) {
+        self.replicas = replicas;
     }
 
     /// The member that carries the messages to `peer`, if they do not take the direct link.
@@ -140,6 +146,8 @@ impl Relay {
     /// Handles a tick of consensus. `members` may include this one, and `leader` is 0 if none is known.
     pub fn tick(&mut self, time: Instant, members: &[u64], leader: u64) -> Vec<Effect> {
         let mut effects = Vec::new();
+        let takes_part = |id: &u64| !self.replicas.contains(id) && !self.replicas.contains(&self.id);
+        let members = Vec::from_iter(members.iter().copied().filter(takes_part));
         self.now += 1;
         let (now, election) = (self.now, self.election_ticks);
         for (peer, link) in self.links.extract_if(.., |peer, _| !members.contains(peer)) {

@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use super::Part;
 use crate::bit_flip::Corrector;
 use crate::member::boot::{SNAP_DIR, STORE_PATH, WAL_DIR};
-use crate::member::membership::Membership;
 use crate::member::membership::history::History;
+use crate::member::membership::{Membership, replica};
 use crate::member::remains::Remains;
 use crate::ports::disk::{Disk, Open, read_with_retry};
 use crate::wal::Wal;
@@ -77,7 +77,7 @@ impl Damage {
 
 impl Peers {
     pub fn of(member_id: u64, cluster_id: u64, membership: &Membership) -> Peers {
-        let others = membership.members().filter(|member| member.id != member_id);
+        let others = replica::sources(membership, member_id);
         let peer_urls = others.flat_map(|member| member.peer_urls.clone()).collect();
         Peers { member_id, cluster_id, peer_urls, is_aside: false }
     }

@@ -28,7 +28,7 @@ use super::precheck::{self, Addition, Condition};
 use crate::member::membership::guard::Local;
 use crate::member::membership::history::History;
 use crate::member::membership::reconfigure::{Change, newcomer};
-use crate::member::membership::{Member, Membership, ids};
+use crate::member::membership::{Member, Membership, ids, replica};
 
 /// The pause before a rejoined learner asks for its promotion again.
 pub const PROMOTION_PAUSE_MS: u64 = 200;
@@ -50,6 +50,8 @@ pub struct Applicant {
     pub cluster_id: u64,
     /// An operator has made this member a learner, and it stays one.
     pub stays_learner: bool,
+    /// `--replica`. A [`Search`] then sets `stays_learner`, which earlier releases obey too.
+    pub is_replica: bool,
     /// That of the files. `None` if only earlier releases have run on them.
     pub history: Option<History>,
     /// The files are not damaged, but an old copy.
@@ -185,6 +187,7 @@ impl Search {
     /// `founds` is the cluster that the flags describe, if they make this an initial member. `owner` is the member
     /// whose empty log is in the directory.
     pub fn new(applicant: Applicant, noted: Option<&Peers>, founds: Option<u64>, owner: Option<u64>) -> Search {
+        let applicant = Applicant { stays_learner: applicant.stays_learner || applicant.is_replica, ..applicant };
         Search { applicant, is_replaced: noted.is_some(), founds: founds.filter(|_| noted.is_none()), owner }
     }
 
@@ -209,7 +212,8 @@ impl Search {
                     return Plan::Enter(Place { member_id: own.id, cluster_id: *cluster_id, members: members.clone() });
                 }
                 Some(own) if self.applicant.has_run(own) => {
-                    self.applicant.stays_learner = own.is_learner && !is_to_be_promoted(*cluster_id, own);
+                    self.applicant.stays_learner =
+                        self.applicant.is_replica || own.is_learner && !is_to_be_promoted(*cluster_id, own);
                     (self.is_replaced, self.founds) = (true, None);
                 }
                 _ => {}
@@ -358,7 +362,7 @@ impl Sponsor<'_> {
                     let mut ids = rejoined_ids(cluster_id, &applicant.peer_urls);
                     member.id = ids.find(|id| !self.membership.is_removed(*id)).unwrap_or_default();
                 }
-                Decision::Change(Change::Add { member, max_learners: Some(self.max_learners) })
+                Decision::Change(Change::Add { member, max_learners: Some(self.learner_limit(applicant, None)) })
             }
         }
     }
@@ -368,6 +372,11 @@ impl Sponsor<'_> {
         let history = self.membership.history();
         let is_same = |own: History| own.is_named() && history.is_named() && !own.differs(history);
         applicant.has_files && (applicant.history.is_some_and(is_same) || mutation!(StrangerSponsors))
+    }
+
+    fn learner_limit(&self, applicant: &Applicant, leaves: Option<&Member>) -> u64 {
+        let staying = replica::ids(self.membership).into_iter().filter(|id| leaves.is_none_or(|it| it.id != *id));
+        replica::limit_with(self.membership, self.max_learners, staying.count() + usize::from(applicant.is_replica))
     }
 
     fn precheck(&self, applicant: &Applicant, leaves: Option<&Member>) -> Result<(), String> {
@@ -382,7 +391,7 @@ impl Sponsor<'_> {
         let freed_bytes = if self.has_all_of(applicant) { applicant.files_bytes } else { 0 };
         let addition = Addition {
             learners: self.membership.learners().filter(stays).count() as u64,
-            max_learners: self.max_learners,
+            max_learners: self.learner_limit(applicant, leaves),
             store_bytes: self.store_bytes,
             free_bytes: applicant.free_bytes.map(|free_bytes| free_bytes.saturating_add(freed_bytes)),
         };

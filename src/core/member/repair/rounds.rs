@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use super::Part;
 use super::files::Damage;
 use super::rows::{Answer, Mender, Question, Step, may_restart};
-use crate::member::membership::{Member, Membership};
+use crate::member::membership::{Member, Membership, replica};
 use crate::mvcc::{LostRows, View};
 use crate::ports::clock::Instant;
 
@@ -96,7 +96,7 @@ impl Rounds {
         if self.pause_left_ms > 0 {
             return self.pause(Outcome::Waiting);
         }
-        let others = cluster.membership.members().filter(|peer| peer.id != cluster.member_id).cloned();
+        let others = replica::sources(cluster.membership, cluster.member_id).cloned();
         let (mut peers, unconnected): (VecDeque<_>, _) = others.partition(|peer| connected.contains(&peer.id));
         self.round = match self.mender.next(now, view) {
             Step::Rest => return self.end(Outcome::Idle),

@@ -160,7 +160,7 @@ impl Consensus {
 
     fn direct_followers(&self) -> impl Iterator<Item = u64> {
         let reporting = self.followers.reports(self.limits.election).map(|(id, _)| id);
-        reporting.filter(|id| !self.detours.links.relayed.contains_key(id))
+        reporting.filter(|id| !self.detours.links.relayed.contains_key(id) && !self.replicas.contains(id))
     }
 }
 

@@ -123,6 +123,8 @@ pub struct Consensus {
     detours: Detours,
     search: Search,
     trial: Trial,
+    /// As of the last tick. This member may be among them.
+    replicas: Vec<u64>,
     is_damaged: bool,
     stopped: bool,
     /// Why this member has stopped, if the leader's log has shown that.
@@ -230,6 +232,7 @@ impl Consensus {
             detours: Detours::default(),
             search: Search::default(),
             trial: Trial::None,
+            replicas: Vec::new(),
             is_damaged: false,
             stopped: false,
             cause: None,
@@ -250,6 +253,11 @@ impl Consensus {
     /// this before the first step.
     pub fn set_nonce(&mut self, nonce: Nonce) {
         self.sequence = nonce.first_sequence();
+    }
+
+    /// Tells consensus which learners are replicas. Call this before each tick.
+    pub fn set_replicas(&mut self, replicas: Vec<u64>) {
+        self.replicas = replicas;
     }
 
     /// Replaces the limit `SLACK_BYTES` of 128 MiB, which is too large for a test.
@@ -384,6 +392,7 @@ impl Consensus {
                 self.node.report_unreachable(peer);
                 self.outcomes.may_have_lost_messages();
             }
+            Input::Disconnected(peer) if self.replicas.contains(&peer) && peer != self.leader => {}
             Input::Disconnected(peer) => {
                 self.leader_is_lost |= peer == self.node.raft.leader_id;
                 self.outcomes.may_have_lost_messages();
@@ -428,7 +437,7 @@ impl Consensus {
             let elapsed = raft.election_elapsed + 1;
             sometimes!(elapsed >= self.election_timeout, "no leader was known while a snapshot was installed");
             self.node.raft.election_elapsed = elapsed;
-        } else if !is_sole_voter && self.abstains() {
+        } else if !is_sole_voter && (self.abstains() || self.replicas.contains(&raft.id)) {
             // The leader is forgotten when its time is over, as it would be in a campaign.
             let raft = &mut self.node.raft;
             raft.election_elapsed += 1;

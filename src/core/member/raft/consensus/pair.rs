@@ -21,11 +21,12 @@ impl Consensus {
         // The confirming follower must be the one that serves the read. An etcd's request does not name that member.
         let is_readers_own = Stamp::decode(&request.entries[0].data).is_some_and(|stamp| stamp.member == request.from);
         let is_majority = || raft.prs().has_quorum(&[raft.id, request.from].into_iter().collect());
+        let is_learner = || !raft.prs().conf().voters().contains(request.from);
         raft.state == StateRole::Leader
             && raft.commit_to_current_term()
             && request.from != raft.id
             && is_readers_own
-            && (is_majority() || mutation!(PairIsNoMajority))
+            && (is_majority() || mutation!(PairIsNoMajority) || mutation!(ReplicaConfirmsRead) && is_learner())
     }
 
     pub(super) fn answer_read_index(&mut self, request: Message) {

@@ -8,6 +8,7 @@
 //! * For a member that has received a snapshot: the same, until it has installed it and caught up. That ends after five
 //!   minutes, or 30 s after its last answer.
 //! * For a member that has not answered for an election timeout: none.
+//! * For a replica: never more than 256 MiB in all. If more is written during its snapshot, it needs another one.
 //!
 //! After a cluster downgrade, the entries from before the downgrade are released as soon as the durable store contains
 //! them. One of these entries sets the former cluster version, which would stop an older etcd. Members that need them
@@ -67,14 +68,16 @@ impl Consensus {
     /// The index up to which no follower needs the log. If a snapshot is kept for followers, the entries after it
     /// count as needed, too: a follower that receives the snapshot continues with them. If this member does not
     /// lead, the index is `u64::MAX`, because it has no followers.
-    fn needed_by_followers(&mut self, stored: u64) -> u64 {
+    fn needed_by_followers(&self, stored: u64) -> u64 {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
             return u64::MAX;
         }
         let needed = self.followers.needed(raft, self.catch_up_floor(stored), self.config.election_ticks as u64);
-        let prepared = self.node.mut_store().prepared.index();
-        needed.unwrap_or(u64::MAX).min(prepared.unwrap_or(u64::MAX))
+        let bounded = |(id, index): (u64, u64)| {
+            if self.replicas.contains(&id) { index.max(self.byte_floor(stored)) } else { index }
+        };
+        needed.map(bounded).chain(self.node.store().prepared.index()).min().unwrap_or(u64::MAX)
     }
 
     /// The index up to which the log has arrived at all followers that are sent new entries. If this member does not
@@ -92,13 +95,19 @@ impl Consensus {
     /// sent a snapshot.
     pub(super) fn catch_up_floor(&self, stored: u64) -> u64 {
         let entries = self.config.log_slack_entries + self.config.log_catch_up_entries;
-        stored.saturating_sub(entries).max(self.node.store().step_back(stored, 2 * self.log_slack_bytes))
+        stored.saturating_sub(entries).max(self.byte_floor(stored))
+    }
+
+    fn byte_floor(&self, stored: u64) -> u64 {
+        self.node.store().step_back(stored, 2 * self.log_slack_bytes)
     }
 
     pub(super) fn drop_idle_snapshot(&mut self, effects: &mut Vec<Effect>) {
         let raft = &self.node.raft;
+        let is_recent = || self.node.store().prepared.index() >= Some(self.byte_floor(self.applied));
+        let counts = |id| !self.replicas.contains(id) || is_recent();
         let is_used = raft.state == StateRole::Leader
-            && raft.prs().iter().any(|(_, progress)| progress.state == ProgressState::Snapshot);
+            && raft.prs().iter().any(|(id, progress)| progress.state == ProgressState::Snapshot && counts(id));
         if self.node.mut_store().prepared.tick(is_used, self.config.election_ticks) {
             self.drop_snapshot(effects);
         }
