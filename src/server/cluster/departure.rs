@@ -16,7 +16,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::future::join_all;
-use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::{Member, replica};
 use lockstep_core::member::repair::departure::{Intent, Neighbours, Report};
 use parking_lot::Mutex;
 use tracing::warn;
@@ -126,7 +126,8 @@ async fn wait_until_spared(State(departure): State<Arc<Departure>>) -> &'static 
         let neighbours = departure.neighbours(|id| departure.reaches(id) || transport.is_dialled_by(id)).await;
         // The patience with silent peers begins at the last answer of one that stays.
         let is_heard = neighbours.reports.values().flatten().any(|report| report.intent == Intent::Stays);
-        if neighbours.voters != voters || is_heard && node.membership().members().count() > 2 {
+        if neighbours.voters != voters || is_heard && replica::witnesses(&node.membership(), node.member_id).count() > 1
+        {
             (voters, changed) = (neighbours.voters.clone(), Instant::now());
         }
         if node.status().leader != 0 {

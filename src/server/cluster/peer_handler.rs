@@ -8,8 +8,8 @@ use futures_util::future::BoxFuture;
 use lockstep_core::ETCD_VERSION;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::lease::serve::Unable;
-use lockstep_core::member::membership::Membership;
 use lockstep_core::member::membership::border::Claim;
+use lockstep_core::member::membership::{Membership, replica};
 use lockstep_core::member::raft::Input;
 use lockstep_core::mvcc::read::Revision;
 use lockstep_core::ports::network::{Links, Network};
@@ -330,6 +330,7 @@ pub(crate) async fn follow_membership(node: Arc<Node>, transport: peer::Transpor
             tracing::info!(history = now.history().shown(), "set the identity of this member's history");
             transport.review_peers();
         }
+        transport.set_replicas(replica::ids(&now));
         log_changes(&node, &known, &now);
         known = now;
         if watch.changed().await.is_err() {

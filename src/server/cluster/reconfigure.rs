@@ -6,8 +6,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use http::{HeaderMap, HeaderValue, header};
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::reconfigure::{self, Change, Checks, Promotion, Readiness, Refusal};
+use lockstep_core::member::membership::{Member, replica};
 use lockstep_core::member::raft::Input;
 use tracing::{info, warn};
 
@@ -61,7 +61,8 @@ impl Reconfigure {
     }
 
     pub async fn add(&self, member: Member) -> Members {
-        self.change(Change::Add { member, max_learners: Some(self.max_learners) }).await
+        let max_learners = Some(replica::learner_limit(&self.node.membership(), self.max_learners));
+        self.change(Change::Add { member, max_learners }).await
     }
 
     pub async fn remove(&self, id: u64) -> Members {

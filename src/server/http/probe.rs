@@ -42,7 +42,7 @@ impl Health for Node {
 
     /// A member that joins does not count for the quorum before it has applied its own addition.
     fn is_learner(&self) -> bool {
-        self.membership().member(self.member_id).is_none_or(|own| own.is_learner)
+        self.membership().member(self.member_id).is_none_or(|own| own.is_learner) && !self.is_replica()
     }
 
     fn cluster_version(&self) -> Option<String> {

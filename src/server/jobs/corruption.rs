@@ -1,7 +1,8 @@
 //! Finds corruption by comparing the hashes of the members' histories. With `--initial-corrupt-check`, a member
 //! compares hashes before it serves clients, and does not start if its hash differs. With `--corrupt-check-time`,
 //! the leader compares hashes periodically, and raises the alarm `CORRUPT` for a member whose hash differs. While
-//! this alarm is raised, the cluster refuses writes, compactions, and requests to grant or revoke a lease.
+//! this alarm is raised, the cluster refuses writes, compactions, and requests to grant or revoke a lease. So a replica
+//! is left out. It runs the periodic checks for itself, and gives up its store if that differs.
 //!
 //! This module starts the checks, and logs their results. [`corruption`] decides.
 
@@ -19,9 +20,12 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::routine::{self, PeerAnswer, ask_peers, hashed, whole_ms};
+use crate::node::threads::Fatal;
 use crate::node::{Clearance, Node};
 use crate::peer::{HashError, PeerHash, Peers};
 use crate::pool::blocking::run_blocking;
+
+const REPLICA_DIFFERS: &str = "the data of this replica differs from that of the voters";
 
 /// Returns the hash of the history up to `revision` (inclusive), or of the whole history if `revision` is 0. As in
 /// etcd, this is the hash from before the compaction if `revision` was compacted recently. Also returns the newest
@@ -98,7 +102,7 @@ pub(crate) async fn check_initially(
 }
 
 /// Compares the hashes of all members periodically, while this member is the leader. Runs until the member stops.
-pub(crate) async fn check_every(node: Arc<Node>, interval: Duration) {
+pub(crate) async fn check_every(node: Arc<Node>, interval: Duration, give_up: Fatal) {
     let local = format!("{:x}", node.member_id);
     info!("local-member-id" = %local, interval = ?interval, "enabled corruption checking");
     let log = |note, _: &[PeerAnswer]| match note {
@@ -106,6 +110,7 @@ pub(crate) async fn check_every(node: Arc<Node>, interval: Duration) {
             findings.mismatches.iter().for_each(log_mismatch);
             info!("number-of-peers-checked" = findings.checked, "finished peer corruption check");
         }
+        Note::ReplicaDiffers => give_up(REPLICA_DIFFERS.to_owned()),
         Note::NotCaughtUp(error) => warn!(%error, "failed to check hash KV"),
         Note::AlarmFailed { member, error } => {
             warn!(error = %format_args!("raising the alarm for {member:x}: {error}"), "failed to check hash KV");
@@ -152,7 +157,7 @@ fn log_mismatch(&Mismatch { member, rule, ours, theirs }: &Mismatch) {
 
 /// With the gate `CompactHashCheck`: compares the hashes that the members have kept of their last compactions,
 /// periodically and while this member is the leader. Runs until the member stops.
-pub(crate) async fn check_compactions(node: Arc<Node>, interval: Duration) {
+pub(crate) async fn check_compactions(node: Arc<Node>, interval: Duration, give_up: Fatal) {
     let (id, mut count, mut revision) = (format!("{:x}", node.member_id), 0, 0);
     let log = |note, asked: &[PeerAnswer]| match note {
         Note::CompactionCheckBegun => {
@@ -169,6 +174,7 @@ pub(crate) async fn check_compactions(node: Arc<Node>, interval: Duration) {
             let error = format!("raising the alarm for {member:x}: {error}");
             warn!(revision, error, "failed to check the hash of a compaction");
         }
+        Note::ReplicaDiffers => give_up(REPLICA_DIFFERS.to_owned()),
         Note::CompactionCheckEnded => info!("number-of-hashes-checked" = count, "finished compaction hash check"),
         _ => {}
     };

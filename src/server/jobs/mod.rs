@@ -3,6 +3,7 @@
 //! ```text
 //! versions      publishes the member's attributes, and checks the releases of other members
 //! cluster_version  decides on the cluster version, and refuses peers that are too old for it
+//! replica       keeps the role of a replica known
 //! quota         watches the store's size, and disarms the alarm NOSPACE
 //! compactor     compacts by time or by revision
 //! defrag        defragments the store by itself
@@ -28,6 +29,7 @@ pub(crate) mod first_election;
 pub(crate) mod log_scrub;
 pub(crate) mod mend;
 pub(crate) mod quota;
+pub(crate) mod replica;
 mod routine;
 pub(crate) mod scrub;
 pub(crate) mod upkeep;

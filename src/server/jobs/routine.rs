@@ -7,7 +7,7 @@ use lockstep_core::member::jobs::corruption::{self, Hashed};
 use lockstep_core::member::jobs::defrag::TURN_LEASE;
 use lockstep_core::member::jobs::quota::Usage;
 use lockstep_core::member::jobs::routine::{Action, Facts, Note, Outcome, Routine};
-use lockstep_core::member::membership::Membership;
+use lockstep_core::member::membership::{Membership, replica};
 use lockstep_core::mvcc::{HashKv, read_newest};
 use tokio::time::Sleep;
 use tracing::warn;
@@ -91,7 +91,7 @@ pub(super) async fn ask_peers(
     revision: i64,
     limit: Duration,
 ) -> Vec<PeerAnswer> {
-    let others = membership.members().filter(|m| m.id != member_id && !m.peer_urls.is_empty());
+    let others = replica::witnesses(membership, member_id).filter(|m| !m.peer_urls.is_empty());
     let asking = others.map(|member| async move {
         let answer = peers.hash_kv(member, revision, limit).await;
         PeerAnswer { id: member.id, urls: member.peer_urls.clone(), answer }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::generation::{Generation, publication};
 use lockstep_core::member::membership::version::Version;
+use lockstep_core::member::membership::{Member, replica};
 use lockstep_proto::etcdserverpb as pb;
 use tracing::{info, warn};
 
@@ -30,7 +30,9 @@ const PUBLISH_PATIENCE: Duration = Duration::from_secs(1);
 /// is lost if it is sent to a leader that has just lost its leadership, which is common while members join. So the
 /// proposal is repeated after a short time; a duplicate is harmless.
 pub(crate) async fn publish(node: &Node, name: &str, client_urls: &[String]) {
-    let asks = node.membership().lacks_announcements(node.member_id) || node.membership().lacks_history();
+    let membership = node.membership();
+    let lacks_roles = node.is_replica() && replica::unaware(&membership).next().is_some();
+    let asks = membership.lacks_announcements(node.member_id) || membership.lacks_history() || lacks_roles;
     let generation = generation_to_announce(node).await.unwrap_or_else(|| announced(node));
     publish_as(node, name, client_urls, generation, asks).await;
 }
@@ -174,8 +176,9 @@ fn check_release(id: u64, peer_urls: &[String], release: &str) -> Result<(), Str
 /// [`Version::OLDEST_PEER`].
 pub(crate) async fn check_versions(peers: Peers<'_>, members: &[peer::RemoteMember]) -> Result<bool, String> {
     let mut fits = false;
-    for member in members {
-        let Ok(versions) = peers.version(&member.peer_urls, VERSION_TIMEOUT).await else { continue };
+    let asking = members.iter().map(|member| peers.version(&member.peer_urls, VERSION_TIMEOUT));
+    for (member, answer) in members.iter().zip(futures_util::future::join_all(asking).await) {
+        let Ok(versions) = answer else { continue };
         check_release(member.id, &member.peer_urls, &versions.server)?;
         // The cluster may not have decided on a version yet.
         let Some(cluster) = Version::parse(&versions.cluster) else { continue };

@@ -40,10 +40,10 @@ impl Node {
         *header = self.header(revision);
     }
 
-    /// Finds the caller on whose behalf the request is carried out. Refuses the request if this member is a learner, or
-    /// if the request requires a leader and none is elected. The service must check what the caller may do.
+    /// Finds the caller on whose behalf the request is carried out. Refuses the request at a learner that is no
+    /// replica, or if it requires a leader and none is elected. The service must check what the caller may do.
     pub(crate) fn admit(&self, source: &impl Source) -> Identifying<'_> {
-        if self.is_learner() {
+        if self.is_plain_learner() {
             return Either::Left(ready(Err(EtcdError::NotSupportedForLearner)));
         }
         self.admit_at_learner(source)
@@ -63,11 +63,15 @@ impl Node {
 
     /// [`Node::admit`] for streams, which outlast an election, and so need not wait for its result.
     pub(crate) fn admit_stream(&self, source: &impl Source) -> Identifying<'_> {
-        if self.is_learner() || self.cluster.leadership() == Leadership::Missing {
+        if self.is_plain_learner() || self.cluster.leadership() == Leadership::Missing {
             self.admit(source)
         } else {
             self.identify(source)
         }
+    }
+
+    fn is_plain_learner(&self) -> bool {
+        self.is_learner() && !self.cluster.has_replica_flag
     }
 
     pub(crate) fn lacks_leader_for(&self, source: &impl Source) -> bool {

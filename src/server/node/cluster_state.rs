@@ -28,6 +28,8 @@ pub(crate) struct ClusterState {
     leaderless: Duration,
     membership: watch::Sender<Arc<Membership>>,
     is_learner: AtomicBool,
+    /// `--replica`.
+    pub has_replica_flag: bool,
     /// On the leader, a pair for each member: the member's id, and the index up to which its log is known to match
     /// the leader's. Empty on other members.
     progress: RwLock<Vec<(u64, u64)>>,
@@ -42,6 +44,7 @@ impl ClusterState {
     pub(crate) fn new(
         status: Status,
         membership: Arc<Membership>,
+        has_replica_flag: bool,
         leaderless: Duration,
         metrics: &Metrics,
     ) -> ClusterState {
@@ -53,6 +56,7 @@ impl ClusterState {
             recent_leader: watch::Sender::new(None),
             leader_changes: metrics.leader_changes.clone(),
             leaderless,
+            has_replica_flag,
             is_learner: AtomicBool::new(is_learner(&membership, status.id)),
             membership: watch::Sender::new(membership),
             progress: RwLock::default(),

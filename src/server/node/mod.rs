@@ -67,7 +67,7 @@ use lockstep_core::member::driver::{self, Confirmed};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, work};
 use lockstep_core::member::lease::Change as LeaseChange;
-use lockstep_core::member::membership::{Member, Membership};
+use lockstep_core::member::membership::{Member, Membership, replica};
 use lockstep_core::member::portable;
 use lockstep_core::member::raft::{Input, Lag, Proposal, ReadRequest, Status};
 use lockstep_core::mvcc::View;
@@ -228,6 +228,7 @@ impl Node {
         request.header = Some(caller.request_header(id));
         if request.announcement.is_some() {
             self.membership().sign(&mut request);
+            replica::declare(&mut request, self.cluster.has_replica_flag);
         }
         let mut data = Bytes::from(request.encode_to_vec());
         if data.len() > self.max_request_bytes {
@@ -433,6 +434,10 @@ impl Node {
     /// Whether this member is a learner. As in etcd, a learner serves only few kinds of requests.
     pub fn is_learner(&self) -> bool {
         self.cluster.is_learner()
+    }
+
+    pub(crate) fn is_replica(&self) -> bool {
+        self.cluster.has_replica_flag && self.is_learner()
     }
 
     /// Records that a peer has reported the removal of this member from the cluster. This completes

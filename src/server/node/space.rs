@@ -136,7 +136,8 @@ impl Space {
 }
 
 impl Node {
-    /// Refuses a request that would exceed the quota. Before that, raises the alarm NOSPACE for this member.
+    /// Refuses a request that would exceed the quota. Before that, raises the alarm NOSPACE for this member. A
+    /// replica leaves both to the voters.
     pub fn check_quota(
         &self,
         request: &InternalRaftRequest,
@@ -144,7 +145,8 @@ impl Node {
         let fits = |request: &InternalRaftRequest, size_bytes| {
             Command::of(request).is_none_or(|command| alarm::fits_quota(self.quota_bytes(), size_bytes, command))
         };
-        let excess = (!fits(request, self.views.peek(View::size_bytes))).then(|| Box::new(request.clone()));
+        let exceeds = !fits(request, self.views.peek(View::size_bytes)) && !self.is_replica();
+        let excess = exceeds.then(|| Box::new(request.clone()));
         async move {
             let Some(request) = excess else { return Ok(()) };
             Box::pin(self.find_space(move |size_bytes| fits(&request, size_bytes))).await

@@ -39,6 +39,12 @@ impl Transport {
         let _ = self.shared.relay.set(Mutex::new(Relay::new(self.shared.identity.member_id, election_ticks)));
     }
 
+    pub(crate) fn set_replicas(&self, replicas: Vec<u64>) {
+        if let Some(mut relay) = self.shared.relay() {
+            relay.set_replicas(replicas);
+        }
+    }
+
     pub(crate) fn links(&self) -> Links {
         self.shared.relay().map(|relay| relay.links()).unwrap_or_default()
     }

@@ -199,6 +199,9 @@ async fn identify_cluster(
     let config = &discovery::find_members(repairs.config, dialer).await?;
     // As in etcd, the flag has no effect without data. It may be left over, and the volume may be missing.
     boot_config.force_new_cluster = false;
+    if config.replica && repairs.files.peers().is_none() && config.peers_to_ask()?.is_empty() {
+        return Err("--replica joins a running cluster: name its members in --initial-cluster".to_owned().into());
+    }
     if config.auto_rejoin
         && let Some(Place { member_id, cluster_id, members }) = repairs.find_place(config, owner).await?
     {

@@ -75,7 +75,9 @@ impl Clients {
 
     /// Answers all requests from now on.
     pub(super) fn begin(&self) {
-        self.ports.iter().for_each(Announcement::log);
+        if !*self.serving.borrow() {
+            self.ports.iter().for_each(Announcement::log);
+        }
         self.serving.send_replace(true);
     }
 

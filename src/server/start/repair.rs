@@ -229,6 +229,7 @@ impl Repairs<'_> {
             peer_urls: strings(&config.initial_advertise_peer_urls),
             token: (!config.joins).then(|| config.initial_cluster_token.clone()),
             nonce: random_seed(),
+            is_replica: config.replica,
             is_wanted: self.files.is_new_incarnation(&config.rejoin_incarnation),
             ..Applicant::default()
         };

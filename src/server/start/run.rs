@@ -40,7 +40,7 @@ use crate::connection::app::App;
 use crate::connection::early::Early;
 use crate::connection::listen::{self, Listener, ServeOptions, SocketOptions};
 use crate::discovery::Error;
-use crate::jobs::{archive, mend, versions};
+use crate::jobs::{archive, mend, replica, versions};
 use crate::node::releases;
 use crate::node::snapshots::Snapshots;
 use crate::node::threads::{self, RealClock};
@@ -263,11 +263,19 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
             root::require_login(node, password).await;
         }
     });
+    let serves_alone = async {
+        if root_password.is_none() || node.auth().is_enabled() {
+            replica::until_cut_off(node, Duration::from_millis(config.election_ms)).await;
+            clients.begin();
+        }
+        std::future::pending().await
+    };
     let first = tokio::select! {
         biased;
         stopped = &mut removed => Some(stopped),
         stopped = asked_to_stop() => Some(stopped),
         _ = &mut published => None,
+        never = serves_alone => never,
     };
     drop(published);
     if first.is_none()
@@ -289,7 +297,11 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
             }
             let (name, urls) = (config.name.clone(), client_urls.clone());
             tokio::spawn(versions::publish_when_asked(node.clone(), name, urls, asked_before));
-            tokio::spawn(helper::complete_rejoin(member.reconfigure.clone()));
+            if config.replica {
+                tokio::spawn(replica::keep_role(node.clone(), config.name.clone(), client_urls.clone()));
+            } else {
+                tokio::spawn(helper::complete_rejoin(member.reconfigure.clone()));
+            }
             info!("ready to serve client requests");
             clients.begin();
             // Testcontainers waits for this line.

@@ -15,9 +15,8 @@ use lockstep_core::member::membership::guard::{Guard, Local};
 use lockstep_core::member::membership::version::Version;
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Input;
-use lockstep_core::member::repair::Cause;
-use lockstep_core::member::repair::files::Files;
-use lockstep_core::member::repair::with_doctor;
+use lockstep_core::member::repair::files::{Damage, Files};
+use lockstep_core::member::repair::{Cause, Part, with_doctor};
 use lockstep_core::member::watch::Options as WatchOptions;
 use lockstep_core::ports::network::Network;
 use lockstep_host::archive::Archive;
@@ -97,6 +96,8 @@ pub(super) struct Running {
     pub settings: Arc<Settings>,
     threads: MemberThreads,
     files: Files,
+    /// Restarts for a new store, or else stops.
+    give_up_store: threads::Fatal,
     pub restart: Option<mend::Restart>,
     _helper: Arc<dyn Helper>,
 }
@@ -119,6 +120,9 @@ impl Running {
         booted.consensus.set_propose_again(config.propose_again);
         space::log_quota(config.quota_backend_bytes);
         booted.applier.set_quota(space::quota(config.quota_backend_bytes));
+        if config.replica {
+            booted.applier.set_replica(booted.member_id);
+        }
         booted.applier.set_max_learners(Some(config.max_learners));
         booted
             .applier
@@ -149,7 +153,13 @@ impl Running {
             clock,
             registries: Registries::open(&workers, &mailbox, clock, nonce.first_request_id(member_id, epoch)),
             views: Views::new(applier.view(), watching),
-            cluster: ClusterState::new(status, applier.membership().clone(), leaderless, &telemetry.metrics),
+            cluster: ClusterState::new(
+                status,
+                applier.membership().clone(),
+                config.replica,
+                leaderless,
+                &telemetry.metrics,
+            ),
             upkeep: Upkeep::new(names),
             lifecycle: Lifecycle::new(config.stops_on_defrag),
             users: Users::new(
@@ -250,6 +260,11 @@ impl Running {
             };
             Archiving::start(setup, bucket, node.clone(), log, (config.election_ms, random_seed()))
         });
+        let (repair, stop) = (restart.clone(), fatal("fatal: shutting down, this member must not serve its data"));
+        let give_up_store = Arc::new(move |reason: String| {
+            repair(Damage { part: Part::Store, reason: reason.clone(), is_old_copy: false });
+            stop(reason);
+        });
         let restart = matches!(owner, Owner::Process).then_some(restart);
         Running {
             node,
@@ -262,6 +277,7 @@ impl Running {
             settings,
             threads,
             files,
+            give_up_store,
             restart,
             departure,
             _helper: helper,
@@ -312,7 +328,7 @@ impl Running {
             tokio::spawn(async move { node.defragment_at_start(threshold).await });
         }
         if let Some(interval) = config.compact_hash_check {
-            tokio::spawn(corruption::check_compactions(node.clone(), interval));
+            tokio::spawn(corruption::check_compactions(node.clone(), interval, self.give_up_store.clone()));
         }
         if let Some(retention) = config.auto_compaction {
             tokio::spawn(compactor::run(node.clone(), retention));
@@ -321,7 +337,8 @@ impl Running {
             tokio::spawn(backups.clone().run());
         }
         if config.corrupt_check_ms > 0 {
-            tokio::spawn(corruption::check_every(node.clone(), Duration::from_millis(config.corrupt_check_ms)));
+            let interval = Duration::from_millis(config.corrupt_check_ms);
+            tokio::spawn(corruption::check_every(node.clone(), interval, self.give_up_store.clone()));
         }
     }
 

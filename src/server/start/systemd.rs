@@ -106,6 +106,7 @@ impl Systemd {
             let role = match *leader.borrow_and_update() {
                 0 => WAITING,
                 id if id == node.member_id => "serving clients as leader",
+                _ if node.is_replica() => "serving clients as replica",
                 _ if node.is_learner() => "serving clients as learner",
                 _ => "serving clients as follower",
             };

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use lockstep_core::member::driver::{ConsensusStage, Failover, Output, ToConsensus};
+use lockstep_core::member::membership::replica;
 use lockstep_core::member::raft::Input;
 use lockstep_host::os::steps;
 
@@ -45,6 +46,7 @@ impl steps::Machine for Machine {
             }
             let arriving = std::mem::take(&mut *node.mailbox.arriving.lock());
             arriving.into_iter().for_each(|from| self.stage.part_arrived(from));
+            self.stage.set_replicas(replica::ids(&node.membership()));
             inputs.push(ToConsensus::Input(Input::Tick));
         }
         // The node learns its standing and the progress of all members at every tick and after every membership change.
