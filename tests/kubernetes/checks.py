@@ -1,10 +1,10 @@
 """Starts a control plane of Kubernetes on lockstepd, and checks that it works. `run.py` runs this program in
 namespaces of its own.
 
-    checks.py FOLDER LOGS LOCKSTEPD LOCKSTEPCTL KUBERNETES [NEXT_KUBEADM ETCD]
+    checks.py all|failover|replica FOLDER LOGS LOCKSTEPD LOCKSTEPCTL KUBERNETES [NEXT_KUBEADM ETCD]
 
 KUBERNETES is the directory with the programs of one release. NEXT_KUBEADM is the kubeadm of another release, and ETCD is
-a real etcd. Without these two, only the failovers run.
+a real etcd. Only `all` needs these two.
 """
 
 import json
@@ -17,9 +17,9 @@ import time
 import urllib.request
 
 from clients import SPACE, Kubectl, Store, Watch
-from control_plane import ADDRESS, Broken, Kubeadm, Pod, run, until
-from failover import watches_survive_failovers
-from move import ADDRESSES, a_live_cluster_moves
+from control_plane import ADDRESS, Broken, Kubeadm, Pod, attempt, run, until
+from failover import cache_fills, leader, metric, restart, watch_count, watches_survive_failovers
+from move import ADDRESSES, ALL_ADDRESSES, Member, a_live_cluster_moves, start_control_plane
 
 COUNT = 300
 PROBES = ["startupProbe", "livenessProbe", "readinessProbe"]
@@ -28,23 +28,28 @@ PROBES = ["startupProbe", "livenessProbe", "readinessProbe"]
 def main():
     checks = Checks()
     try:
-        run_all(checks, *map(pathlib.Path, sys.argv[1:]))
+        run_all(checks, sys.argv[1], *map(pathlib.Path, sys.argv[2:]))
     except (Broken, subprocess.TimeoutExpired) as e:
         checks("a step on which the other checks depend", False, e)
-    print(f"\nkubernetes: {checks.passed} passed, {checks.failed} failed; logs: {sys.argv[2]}")
+    print(f"\nkubernetes: {checks.passed} passed, {checks.failed} failed; logs: {sys.argv[3]}")
     return int(checks.failed > 0)
 
 
-def run_all(checks, folder, logs, server, client, kubernetes, next_kubeadm=None, etcd=None):
+def run_all(checks, part, folder, logs, server, client, kubernetes, next_kubeadm=None, etcd=None):
     # This file system exists only in the namespace, so nothing remains of it, however the script ends.
     run(["mount", "-t", "tmpfs", "tmpfs", folder])
     run(["ip", "link", "set", "lo", "up"])
-    for address in ADDRESSES:
+    for address in ALL_ADDRESSES:
         run(["ip", "address", "add", f"{address}/32", "dev", "lo"])
 
-    files = Kubeadm(kubernetes / "kubeadm", folder / "failover", ADDRESSES)
-    watches_survive_failovers(checks, files, logs, server, kubernetes)
-    if not next_kubeadm:
+    # The server may be an etcd, which has no replicas.
+    if part == "replica" or (part == "all" and server.name.startswith("lockstepd")):
+        files = Kubeadm(kubernetes / "kubeadm", folder / "replica", ALL_ADDRESSES)
+        a_replica_is_enough(checks, files, logs, server, client, kubernetes)
+    if part in ["all", "failover"]:
+        files = Kubeadm(kubernetes / "kubeadm", folder / "failover", ADDRESSES)
+        watches_survive_failovers(checks, files, logs, server, kubernetes)
+    if part != "all":
         return
 
     files = Kubeadm(next_kubeadm, folder / "next")
@@ -85,6 +90,45 @@ class Checks:
         self.passed, self.failed = self.passed + bool(holds), self.failed + (not holds)
         result = f"ok      {what}" if holds else f"FAILED  {what}: {details}"
         print(f"{time.monotonic() - self.began:4.0f} s  {result}", flush=True)
+
+
+def a_replica_is_enough(checks, files, logs, server, client, kubernetes):
+    """kube-apiserver has one endpoint: a replica of three voters."""
+    *voters, replica = (Member(files, number, kubernetes, server, logs) for number in range(len(ALL_ADDRESSES)))
+    at_voter, store = (Store(client, files.folder / "pki/etcd", member.address) for member in [voters[0], replica])
+    for voter in voters:
+        voter.pod.start()
+    for voter in voters:
+        voter.pod.wait(voter.is_ready)
+    # A cluster accepts a new member only after its voters have been connected for 5 s.
+    add = ["member", "add", f"m{len(voters)}", "--learner", f"--peer-urls=https://{replica.address}:2380"]
+    if not until(lambda: attempt([*at_voter.command, *add]).returncode == 0):
+        at_voter(*add)
+    replica.set("replica", "true")
+    apiserver, kubectl = start_control_plane([replica], files, kubernetes, logs)
+    checks(f"kube-apiserver {files.release} starts on a replica, which is ready",
+           answers(f"http://{replica.address}:2381/readyz"))
+
+    watch = Watch(kubectl, files.folder / "watch")
+    health_checks_are_green(checks, kubectl)
+    objects_are_stored(checks, kubectl, at_voter, watch, files.folder)
+    the_watch_cache_works(checks, kubectl, apiserver)
+    served = [watch_count(member) for member in [replica, *voters]]
+    checks(f"the replica serves {served[0]} watches, and the voters none", served[0] and not any(served[1:]), served)
+
+    fills = cache_fills(kubectl)
+    for what, member in [("leader", leader(voters)), ("replica", replica)]:
+        restart(member, signal.SIGKILL, voters)
+        until(lambda: kubectl.is_served("/readyz"))
+        said, _ = kubectl.create(files.folder / "after.json", [what]).communicate()
+        checks(f"after a kill of the {what}, the watch sees a new object", not watch.lacks("ADDED", [what]), said)
+        before, fills = fills, cache_fills(kubectl)
+        checks("no cache was refilled", fills == before, f"{fills - before} refills")
+    leases_are_kept(checks, store)
+    checks("the replica still has no vote", metric(replica, "etcd_server_is_learner"), store("member", "list"))
+    watch.end()
+    for pod in [apiserver, *(member.pod for member in [replica, *voters])]:
+        pod.end(signal.SIGKILL)
 
 
 def starts_in_place_of_etcd(checks, member, release):

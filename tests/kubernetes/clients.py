@@ -65,9 +65,9 @@ class Watch:
 class Store:
     """lockstepctl with the certificate that kubeadm makes for health checks of etcd."""
 
-    def __init__(self, client, certificates):
+    def __init__(self, client, certificates, address="127.0.0.1"):
         own = certificates / "healthcheck-client"
-        self.command = [client, "--endpoints=https://127.0.0.1:2379", f"--cacert={certificates}/ca.crt",
+        self.command = [client, f"--endpoints=https://{address}:2379", f"--cacert={certificates}/ca.crt",
                         f"--cert={own}.crt", f"--key={own}.key"]
 
     def __call__(self, *words):

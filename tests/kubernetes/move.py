@@ -9,6 +9,8 @@ from control_plane import ADDRESS, Pod, run, until
 
 # Each member has an address of its own, and the ports of kubeadm.
 ADDRESSES = [ADDRESS, "192.0.2.11", "192.0.2.12"]
+REPLICA_ADDRESS = "192.0.2.13"
+ALL_ADDRESSES = [*ADDRESSES, REPLICA_ADDRESS]
 # The number of objects that are created while a member is exchanged.
 COUNT = 60
 
@@ -18,9 +20,10 @@ class Member:
 
     def __init__(self, files, number, kubernetes, etcd, logs):
         log = logs / f"{files.folder.name}-{number}.log"
-        self.address, self.pod = ADDRESSES[number], Pod(files, "etcd", kubernetes, etcd, log)
+        self.address, self.pod = ALL_ADDRESSES[number], Pod(files, "etcd", kubernetes, etcd, log)
         self.data, self.moves = files.folder / f"etcd-{number}", 0
-        cluster = ",".join(f"m{n}=https://{address}:2380" for n, address in enumerate(ADDRESSES))
+        cluster = ",".join(f"m{n}=https://{address}:2380" for n, address in enumerate(ALL_ADDRESSES)
+                           if address in [*ADDRESSES, self.address])
         self.set("name", f"m{number}")
         self.set("initial-cluster", cluster)
         self.set("data-dir", self.data)
@@ -64,7 +67,7 @@ def start_control_plane(members, files, kubernetes, logs):
         member.pod.wait(member.is_ready)
     log = logs / f"{files.folder.name}-apiserver.log"
     apiserver = Pod(files, "kube-apiserver", kubernetes, kubernetes / "kube-apiserver", log)
-    servers = ",".join(f"https://{address}:2379" for address in ADDRESSES)
+    servers = ",".join(f"https://{member.address}:2379" for member in members)
     command = [word for word in apiserver.command if not word.startswith("--etcd-servers=")]
     apiserver.container["command"] = [*command, f"--etcd-servers={servers}"]
     apiserver.start()

@@ -3,7 +3,8 @@
 
 kubeadm writes the certificates and etcd's command line, and lockstepd runs in etcd's place with exactly this command
 line. A kube-apiserver stores its objects there, and kubectl uses it. Three real etcds move to Lockstep and back while a
-kube-apiserver runs on them, and its watches must survive 20 kills of the leader and a rolling restart.
+kube-apiserver runs on them, and its watches must survive 20 kills of the leader and a rolling restart. Another
+kube-apiserver works through a replica alone.
 
     python3 tests/kubernetes/run.py --server target/debug/lockstepd --client target/debug/lockstepctl
 
@@ -14,6 +15,8 @@ The failovers alone take about three minutes, and need no build with the program
 
     micromamba create -p DIR -c conda-forge kubernetes-server kubernetes-client
     python3 tests/kubernetes/run.py --only failover --kubernetes DIR/bin
+
+`--only replica` needs no build either.
 
 Everything runs in namespaces of its own. The only network interface there is the loopback device, so the fixed ports
 of Kubernetes are free, and nothing reaches another machine. All processes end with the script.
@@ -50,13 +53,15 @@ def main():
     parser.add_argument("--out", default=str(ROOT / "target/kubernetes"), help="where the logs go")
     parser.add_argument("--kubernetes", type=pathlib.Path, metavar="DIR",
                         help=f"has {', '.join(PROGRAMS)}, which then are not built")
-    parser.add_argument("--only", choices=["failover"], help="run only this part")
+    parser.add_argument("--only", choices=["failover", "replica"], help="run only this part")
     args = parser.parse_args()
 
     build = "build it with `cargo build --workspace --bins`"
     needed = [(args.server, build)]
+    if args.only != "failover":
+        needed += [(args.client, build)]
     if not args.only:
-        needed += [(args.client, build), (ETCD, "build it with `.ci/oracles`")]
+        needed += [(ETCD, "build it with `.ci/oracles`")]
     if args.kubernetes:
         needed += [(args.kubernetes / name, "install it there, or omit --kubernetes") for name in PROGRAMS]
     for path, way in needed:
@@ -76,7 +81,8 @@ def main():
     with tempfile.TemporaryDirectory(prefix="lockstep-kubernetes-") as folder:
         places = [folder, args.out, args.server, args.client, kubernetes, *of_other_parts]
         env = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
-        return subprocess.run([*namespace, sys.executable, "-B", checks.__file__, *places], env=env).returncode
+        command = [*namespace, sys.executable, "-B", checks.__file__, args.only or "all", *places]
+        return subprocess.run(command, env=env).returncode
 
 
 if __name__ == "__main__":
