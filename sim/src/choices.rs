@@ -31,6 +31,10 @@
 //! * `election 2 #1 waits 3`: the first election timeout of this member is three ticks above the minimum. A member
 //!   draws one at its start, and one for each term and role.
 //! * `kept 2 #1 2 1`: answer to the second question about the unsynced data of member 2's first crash; 0 is "lost".
+//!
+//! `loss`, `duplicate` and `reorder` choose their victims at random. In a hand-written file, these are drawn from
+//! `replay_seed`. If the line `faults` names such a fault, it chooses no messages, because the record lists them.
+//! `crash-torn` and `crash-prefix` keep the data that the `kept` lines specify.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -5,29 +5,29 @@ use super::tree::{File, Tree};
 /// The name of each part, its budget, and the paths of its pages without `docs/` and `.md`.
 #[rustfmt::skip]
 const PARTS: &[(&str, usize, &[&str])] = &[
-    ("start", 9_800, &[
+    ("start", 9_700, &[
         "README", "operating/install", "operating/clusters", "operating/members", "operating/containers",
-        "operating/helm", "operating/migrate-from-etcd", "operating/managers",
+        "operating/helm", "operating/migrate-from-etcd", "operating/managers", "operating/two-sites",
     ]),
-    ("operate", 6_400, &[
+    ("operate", 5_500, &[
         "operating/tls", "operating/users", "operating/tenants", "operating/monitoring", "operating/maintenance",
         "operating/proxies", "operating/v2-api",
     ]),
-    ("recover", 8_000, &[
+    ("recover", 6_100, &[
         "operating/recovery", "operating/backup-restore", "operating/buckets", "operating/repair",
         "operating/troubleshooting",
     ]),
-    ("research", 9_000, &["laboratory", "internals/simulator", "measurements"]),
-    ("contribute", 16_900, &[
+    ("research", 7_800, &["laboratory", "internals/simulator", "measurements"]),
+    ("contribute", 13_700, &[
         "CONTRIBUTING", "internals/testing", "internals/building", "internals/architecture", "internals/request-paths",
         "internals/decisions", "internals/fault-model", "internals/promises", "internals/consensus",
         "internals/failover", "internals/repair", "internals/storage", "internals/archive",
     ]),
-    ("look up", 22_400, &[
+    ("look up", 20_300, &[
         "reference/configuration", "reference/limits", "reference/compatibility", "reference/client-differences",
         "reference/v2-commands", "reference/telemetry", "operating/alerts", "internals/simulator-reference", "SECURITY",
     ]),
-    ("changelog", 7_000, &["CHANGELOG"]),
+    ("changelog", 6_200, &["CHANGELOG"]),
 ];
 
 /// Reports the parts that exceed their budgets, and the written pages in `docs/` that belong to no part.

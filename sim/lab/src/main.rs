@@ -46,6 +46,7 @@ use serde_json::json;
 /// Play a scenario on real members of Lockstep, of etcd, or of both
 #[derive(Parser)]
 #[command(name = "lockstep-sim real", bin_name = "lockstep-sim real", version)]
+#[command(after_help = include_str!("help.txt"))]
 #[command(group = clap::ArgGroup::new("what").args(["file", "seeds", "gallery"]).required(true))]
 struct Args {
     /// Scenario file to play

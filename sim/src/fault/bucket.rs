@@ -18,6 +18,10 @@
 //!   minutes.
 //!
 //! Of overlapping faults, the newest one counts. The fault is drawn only in runs with an archive.
+//!
+//! `answers` knows `SlowDown`, `InternalError`, `NoSuchBucket`, `NoSuchKey`, `ConditionalRequestConflict`,
+//! `OperationAborted`, `PreconditionFailed`, `EntityTooLarge`, `InvalidObjectState`, and `AccessDenied`, which affects
+//! half of a deletion. All other errors act like `SlowDown`.
 
 use std::fmt;
 

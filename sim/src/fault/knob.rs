@@ -5,6 +5,10 @@
 //! An operator edits the flags of these members. A member reads its flags when it starts, so a running member keeps
 //! the old value until a restart. A line without a time applies to the first start. Only hand-written scenarios have
 //! this line.
+//!
+//! `pre_vote` and `election_ms` can be set for some members only. In the simulator, so can `check_quorum`,
+//! `segment_bytes`, `log_cache_bytes`, `log_slack_entries`, `log_catch_up_entries`, `store_cache_bytes` and
+//! `watch_stream_bytes`.
 
 use std::fmt;
 

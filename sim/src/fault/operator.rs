@@ -5,6 +5,28 @@
 //! These acts begin new histories, and change the IDs of members. So a run that has one is a run of the *fleet*
 //! (`world/fleet`), in which numbers name machines, and which has no other faults. An act that changes a volume kills
 //! the machine's process first. A supervisor starts each process again after a second, unless it was stopped by `stop`.
+//!
+//! # Acts
+//!
+//! * `operator stop 2,3`: the processes stay down until `start`
+//! * `operator crash 2`: a power failure
+//! * `operator isolate 2`: all links are cut until `connect`
+//! * `operator save 1`: `snapshot save`
+//! * `operator restore 2,3 from 1`: restore the newest snapshot of machine 1, naming all initial machines
+//! * `operator wipe 2`: empty the data directory
+//! * `operator unmount 2`: start on an empty directory; `mount` hides that with the volume again
+//! * `operator image 2`: copy the disk; `roll-back` returns to the copy
+//! * `operator shrink-disk 2`: the disk is two thirds full from now on
+//! * `operator damage-log 2`: flip bits in the log; `damage-store`: in the store's header; `damage-values`: in its
+//!   values
+//! * `operator flags 4,5 name 1,4,5`: restart with this `--initial-cluster`, and the state `new`
+//! * `operator force 1`: restart with `--force-new-cluster`, which stays until `unforce`
+//! * `operator add 4`: `member add`, and a start with the printed flags; `standby` adds a learner
+//! * `operator retain 1,2`: `member retain`; afterwards the other volumes are deleted
+//! * `operator wal-dir 1`: move the log to a `--wal-dir`, where `restore` leaves it
+//! * `operator recover 3`: `cluster recover` at this endpoint
+//! * `operator salvage 1 from 2`: continue the snapshot of machine 2 with the log of 1, and save that as the snapshot
+//!   of 1
 
 use std::fmt;
 
@@ -50,7 +72,7 @@ pub struct Act {
     pub others: Vec<u64>,
 }
 
-/// `docs/internals/simulator-reference.md` says what each does.
+/// The module's comment says what each does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
     Stop,

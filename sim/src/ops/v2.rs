@@ -15,6 +15,9 @@
 //!
 //! Answers are compared as texts. [`event_text`], [`image_text`], [`error_text`] and [`listing`] make them from the
 //! product's answers, and [`crate::check::v2::model`] makes its own.
+//!
+//! The order of a write's parameters is `value`, `ttl`, `prevValue`, `prevIndex`, `prevExist`, and then the flags
+//! `dir`, `recursive` and `refresh`.
 
 use std::fmt;
 

@@ -78,6 +78,7 @@ pub fn main_with<A: Into<OsString>>(
     name = "lockstep-sim",
     version,
     about = "Deterministic simulation of Lockstep clusters: seeded faults, checkers, replay, pictures",
+    after_help = include_str!("help/program.txt"),
     arg_required_else_help = true
 )]
 struct Cli {
@@ -94,6 +95,7 @@ enum Command {
     /// Check determinism: run seeds several times, in several processes, and compare their traces
     Check(check::Args),
     /// Run a scenario file, once or with many seeds, and report its availability
+    #[command(after_help = include_str!("help/replay.txt"))]
     Replay(replay::Args),
     /// Run a scenario for each value of one knob; print a table and a plot
     Sweep(sweep::Args),
@@ -104,6 +106,7 @@ enum Command {
     /// Minimize a failing scenario
     Shrink(shrink::Args),
     /// Render a scenario's run as a page, as pictures or as text, or export it
+    #[command(after_help = include_str!("help/explain.txt"))]
     Explain(explain::Args),
     /// Check that each deliberate bug is caught by a checker that should catch it
     Mutants(mutants::Args),

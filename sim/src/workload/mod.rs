@@ -25,6 +25,19 @@
 //! In three of ten long runs the members also run their background jobs (`src/core/member/jobs/`): the leader heals the
 //! quota in place of the operator, compacts automatically, and compares hashes. A member whose disk is faulty returns
 //! no hash.
+//!
+//! # Retries
+//!
+//! Clients retry like programs with etcd's Go client, at once and at the next member: any request that found no
+//! connection, a read after `no leader`, and reads, puts, `revoke`, `enter` and `exit` after a timeout. A repeated put
+//! has a new value. Other errors are final. Some sessions time out in `Lock` or `Campaign`, and call again. Clients
+//! with odd numbers are `go-clients`: their requests, keep-alives and watches require a leader, and they move their
+//! watches as soon as a member's process ends. In a run with such clients, every client withdraws a write at its
+//! timeout. A request that timed out may still take effect at any later time.
+//!
+//! # Frequencies
+//!
+//! `users` and `v2` each occur in three of ten long runs, `api` in five of six, and `api-server` in two of three.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

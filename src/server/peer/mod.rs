@@ -27,6 +27,29 @@
 //! [`Transport::send`] never blocks. A message that can be neither sent nor queued is dropped, and raft sends it
 //! again. The transport does not trust peers: a message reaches the [`Handler`] only after its size, its receiver,
 //! its sender and the order of its entries have been checked.
+//!
+//! # Differences from etcd
+//!
+//! * `GET /lockstep/snapshot` tells from which revision a snapshot must have rows, or `"later"` during a transfer. etcd
+//!   answers 404 to this, to `/lockstep/relay/` and to `/lockstep/repair/`.
+//! * `POST /raft/snapshot` gets 204 when the body is verified and converted, not when it is saved. A second transfer
+//!   gets 500. The body ends with its SHA-256; one without it, from an etcd, is accepted.
+//! * A `MsgSnap` by `POST /raft` gets 400: without its database it would replace the log by nothing.
+//! * A message from an unknown member gets 404. On 403, an etcd concludes that it was removed, and stops.
+//! * The context of `MsgReadIndex` and `MsgProp` has 24 bytes: member, epoch, sequence. Other lengths are accepted;
+//!   etcd sends 8 bytes and none.
+//! * The largest message has 64 MiB, not 512 MiB.
+//! * `POST /leases/internal` without a request gets 400, where etcd panics.
+//!
+//! etcd does not use these fields and messages:
+//!
+//! * `index` of `MsgHeartbeat`: the leader's applied index.
+//! * `rejectHint`, `logTerm` and `index` of `MsgHeartbeatResp`: the follower's state
+//!   (`src/core/member/raft/report.rs`), the priority that it claims, and its direct links.
+//! * `rejectHint` of `MsgApp`, `MsgHeartbeat` and `MsgProp`, bit 0: a forwarded proposal is appended in its term, or
+//!   never.
+//! * `rejectHint` of `MsgTimeoutNow`, bit 0: the successor hands back if it replicates slowly.
+//! * `MsgUnreachable`: relays and keep-alives.
 
 mod border;
 pub mod client;

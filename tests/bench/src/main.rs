@@ -4,6 +4,27 @@
 //! their results side by side. `echo` is a server that does almost nothing, as a reference. The load generator must
 //! use little CPU, because client and server share the CPUs of the machine. The only code of Lockstep that this
 //! program uses is the generated protobuf types.
+//!
+//! # Further comparisons
+//!
+//! * `make bench`: also 1,000 clients, slower disks, serializable reads, and echo servers, which show what the machine
+//!   allows
+//! * `make bench ARGS=--tls`: with certificates. etcd then serves gRPC through Go's slower HTTP server, unless
+//!   `--listen-client-http-urls` is set
+//! * `make bench ARGS="--slow-leader --leader"`: a slow disk on the leader alone, for which Lockstep does not wait
+//! * `make bench ARGS=--users`: Lockstep with and without authentication
+//! * `make bench-kubernetes ARGS="--only nodes-1,nodes-3"`: the most nodes that a store carries with a p99 below 100 ms
+//! * `make bench-neighbours`: also with three members. `ARGS="--only costs"` shows what tenants and the audit log cost
+//! * `make bench-streams`: watches, leases and long ranges
+//! * `make bench-ops`: snapshots and defragmentation. Lockstep's can take longer than etcd's, but does not block
+//!   requests
+//! * `make bench-move`: a move from etcd under load
+//! * `make bench-archive ARGS="--only week"`: a restore by time from a bucket with 1.2 million objects
+//!
+//! To draw the README's chart, run `make bench-kubernetes` with `--only quiet-3,costs-3 --go-client` and
+//! `--plot docs/beside-etcd.svg`.
+//!
+//! A single member of etcd 3.5.1 answers puts **before** its fsync, so its puts cannot be compared.
 
 mod archive;
 mod args;

@@ -17,6 +17,10 @@
 //! * `rates` draws bursts of a tenant's requests and watches.
 //! * `archive` draws elections, failed and late requests, lost and corrupt objects, clock jumps, a restored cluster. It
 //!   demands: each offered index, revision and time restores exactly; retention keeps its period; the archive recovers.
+//!
+//! `make test` runs fixed seeds, and fails if fewer than 3 % of them reach one of the listed deep states.
+//! `make test-all TEST_FEATURES=simulation` also checks that they find the components' deliberate bugs. `make chaos`
+//! runs its `SEEDS`. `LOCKSTEP_ALONE_SEEDS` takes a seed, or a range such as `1..500`.
 
 #[macro_use]
 mod search;

@@ -1,4 +1,12 @@
 //! Helpers that several test modules share.
+//!
+//! * `Cluster` starts members of Lockstep or etcd. It is built on `Process`, which starts any command line.
+//! * `Client` sends requests, and `Ctl` runs `lockstepctl`.
+//! * `eventually` waits for a condition.
+//!
+//! `Client` sends each request once. `Cluster::set` and `Cluster::value` repeat a request, and are for a test's set-up.
+//! `Leadership::check` repeats a request only if the leader has changed. A test that an election would disturb adds the
+//! flag `STEADY`, which sets an election timeout of 5 s. A test that is not about the disk may switch fsync off.
 
 pub mod azurite;
 pub mod certificates;

@@ -2,6 +2,13 @@
 //! for ever. This program gives each test a process, permits by its weight, and a time limit. It never repeats a test.
 //!
 //! cargo-nextest does the same, but `make test` may need nothing except cargo and a C compiler.
+//!
+//! * **Permits.** The runner has six permits for each core, and an ordinary test takes one. `tests/weights.toml` lists
+//!   the heavy tests, which take three, and the floods and timing-sensitive tests, which run alone.
+//! * **A time limit.** After ten minutes, a test is killed with its servers. The runner prints the test's output and
+//!   the ends of the servers' logs, and keeps the test's folder.
+//! * **A summary.** It begins with the time of each area, and ends with the failed tests. `target/test-times.tsv` has
+//!   each test's wall time and CPU time.
 
 mod lists;
 mod report;

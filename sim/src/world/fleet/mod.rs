@@ -16,6 +16,10 @@
 //! ledger   the checker: what may happen to data
 //! outcome  the checker: who must serve in the end
 //! ```
+//!
+//! The order of a start and the transport are a model of the server's. Clients only put, and pictures show only the
+//! acts. `salvage --backup` and `cluster recover` are models around the core's checks. The repair of rows and earlier
+//! releases are not simulated.
 
 mod acts;
 mod changes;

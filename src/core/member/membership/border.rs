@@ -2,6 +2,18 @@
 //!
 //! Each request between members, and each response, carries a [`Claim`]. Both ends compare the same two claims. An etcd
 //! or an earlier release makes none, and is accepted by its cluster ID.
+//!
+//! Members are strangers only on one of these proofs:
+//!
+//! * Both know a part of the identity, and it differs. This shows any two histories that have served, and restores of
+//!   different data.
+//! * One has restored data and has never voted, but the other knows its ID as started or removed. This shows a second
+//!   restore of the same file.
+//! * One has run without an identity, but the other, whose history began with one, lists it as never started. This
+//!   shows a directory of an earlier release beside a restored cluster.
+//!
+//! Until its history has a seal, a restored member keeps the peers that it has refused in `member/former.json`. It asks
+//! for no repair while it has such peers, or no entry: it must be restored again.
 
 use std::collections::BTreeMap;
 

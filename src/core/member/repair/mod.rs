@@ -1,4 +1,4 @@
-//! How a member repairs itself with the help of its peers. `docs/internals/repair.md` explains why each way is safe.
+//! How a member repairs itself with the help of its peers. `docs/internals/repair.md` gives an overview.
 //!
 //! ```text
 //! patient  the state machine of a member that cannot boot
@@ -13,6 +13,19 @@
 //! ```
 //!
 //! [`departure`] decides whether a member may stop without ending the quorum.
+//!
+//! # Pauses and time limits
+//!
+//! A member asks one peer after the other, and pauses if none has helped.
+//!
+//! * For rows, it asks connected peers first, each for 4 s. The pause doubles from 250 ms to 30 s, and ends when
+//!   another peer connects.
+//! * For a store, it asks in the order of the URLs, and waits 7 s for the transfer to begin. The pause is 250 ms; after
+//!   a failed transfer, it doubles up to 5 min.
+//! * For a new ID, it asks in the same order, each peer for 30 s. The pause is 250 ms.
+//!
+//! A member that cannot boot exits if no peer will ever help, or if its log fails. One that has restarted for a store
+//! also exits after 30 s, because its old store may still open.
 
 mod cause;
 pub mod departure;
