@@ -333,6 +333,7 @@ pub(crate) const RULES: &[&str] = &[
     "judged: tick with faults, under the bound of each request",
     "judged: write is withdrawn",
     "judged: relay is needed by the quorum",
+    "judged: replica serves",
     "judged: write answered",
     "judged: read answered",
     "judged: keep-alive answered",

@@ -98,6 +98,7 @@ read ID K, get ID K            a linearizable read; a serializable read
 transfer FROM TO|any           transfer leadership
 disconnect ID FROM             ID notices that a connection with FROM has ended
 add ID NEW, learner ID NEW     ask ID to add a voter or a learner; `join NEW` then boots it with an empty disk
+join NEW replica               the same with --replica; it publishes its role
 promote ID WHO, remove ID WHO, update ID WHO  ask ID for another membership change
 members                        the membership that each member has applied
 crash ID lose|keep|torn|prefix power failure; restart ID; wipe ID
@@ -229,6 +230,14 @@ quiet COMMAND                  without output";
                 self.change(name, self.id(id)?, number(who)?)?;
             }
             ("join", [id]) => self.start(number(id)?, Setup { joins: true, ..self.setup.clone() })?,
+            ("join", [id, "replica"]) => {
+                let id = number(id)?;
+                let mut member = SimMember::new(id, Setup { joins: true, ..self.setup.clone() });
+                member.has_replica_flag = true;
+                self.members.insert(id, Slot { member, ticks: 0 });
+                self.restart(id)?;
+                self.submit(id, "role".to_owned(), "", |member, expires| member.publish(id, expires))?;
+            }
             ("members", []) => {
                 for (id, slot) in &self.members {
                     let Some(membership) = slot.member.membership() else { continue };

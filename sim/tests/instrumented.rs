@@ -100,7 +100,8 @@ fn operators_expose_careless_automation() {
 #[test]
 fn the_record_of_an_episode_has_its_trace() {
     let Some(sim) = Sim::find() else { return };
-    for subject in ["failover", "relays", "repair", "rejoin", "limits", "archive", "operators"] {
+    for subject in ["failover", "relays", "repair", "rejoin", "limits", "archive", "operators", "sessions --replicas 2"]
+    {
         let (_, run) = sim.run(&format!("run --seed 3 --episode {subject} --record file"));
         let trace = run.lines().find(|line| line.starts_with("trace")).unwrap();
         sim.prints("replay file", |line| line == trace);
@@ -146,6 +147,7 @@ fn scenarios_fail_with_the_bugs_that_they_are_about() {
         ("etcd-19179", "lone-tombstone-compacted", "watch-streams"),
         ("figure-8", "commit-of-old-term", "leader-completeness"),
         ("appends-lost-heartbeats-pass", "idle-leader-stays", "availability"),
+        ("replica-beside-old-leader", "replica-confirms-read", "stale-reads"),
         ("members-rejoin", "twin-replaces-member", "healing"),
         ("first-helper-is-down", "only-first-peer-asked", "healing"),
         ("first-helper-is-down", "sound-log-given-up", "healing"),

@@ -118,6 +118,7 @@ fn lines_are_read() {
         "error-once 2 write-back store for 2s",
         "add 6 by 2",
         "learner 6 by 2",
+        "replica 6 by 2",
         "promote 6 by 1",
         "remove 3 by 2",
         "update 3 to 2391 by 2",

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::quota::{Effect, Usage};
+use lockstep_core::member::membership::replica;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
@@ -43,6 +44,8 @@ struct Member {
     quota_bytes: Option<u64>,
     size_bytes: u64,
     peak_bytes: u64,
+    /// A replica leaves the quota to the voters.
+    lacks_vote: bool,
     stored: u64,
     /// Times since the last fault, each with an applied index that is not in the store's file yet.
     uncommitted: VecDeque<(u64, u64)>,
@@ -123,7 +126,7 @@ impl Member {
     }
 
     fn answered(&mut self, number: u64, bytes: u64, outcome: &Outcome, is_in_force: bool) -> Result<(), Objection> {
-        let Some((least, most)) = self.puts.remove(&number) else { return Ok(()) };
+        let Some((least, most)) = self.puts.remove(&number).filter(|_| !self.lacks_vote) else { return Ok(()) };
         let (quota, no_space) = (self.quota_bytes.unwrap_or(u64::MAX), EtcdError::NoSpaceLeft.message());
         let place = match outcome {
             Outcome::Done { .. } if is_in_force && least.saturating_sub(SLACK_BYTES) >= quota => "quota is ignored",
@@ -210,6 +213,12 @@ impl Checker for Housekeeping {
                 let (size_bytes, looks) = (view.size_bytes(), vec![(now_us, view.rev())]);
                 *self.members.of(*member) =
                     Member { size_bytes, looks, stored: view.applied_index(), ..Member::default() };
+            }
+            Seen::Members { member: id, membership, .. } => {
+                let member = self.members.of(*id);
+                if std::mem::replace(&mut member.lacks_vote, replica::lacks_vote(membership, *id)) {
+                    member.puts.clear();
+                }
             }
             Seen::Published { member, view } => {
                 let (member, bytes) = (self.members.of(*member), view.size_bytes());

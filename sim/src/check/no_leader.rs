@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::membership::replica;
 use lockstep_core::member::raft::{Role, Status};
 
 use super::{Checker, Objection, PerMember, Seen, WatchEvent, object};
@@ -41,6 +42,7 @@ pub(super) struct NoLeader {
 #[derive(Default)]
 struct Member {
     status: Option<Status>,
+    is_replica: bool,
     /// The last moment at which it had a leader; `None` if it may say `no leader` at once.
     led_us: Option<u64>,
     /// Since when it has certainly had no leader, and a steady clock.
@@ -110,8 +112,8 @@ impl NoLeader {
             member.leaderless_us = now_us;
         }
         let hears = (1..=self.machines).any(|id| id != status.id && self.health.link(id, status.id) != LinkState::Cut);
-        // As in etcd, a learner has no election timeout.
-        let times_out = voters.len() > 1 && voters.contains(&status.id);
+        // As in etcd, a learner has no election timeout. A replica has one.
+        let times_out = member.is_replica || voters.len() > 1 && voters.contains(&status.id);
         if hears || condition != Condition::Healthy || !times_out || !self.checks_quorum {
             member.alone_us = member.alone_us.max(now_us + self.message_us);
         }
@@ -165,6 +167,9 @@ impl Checker for NoLeader {
                     alone_us: now_us.max(self.members.of(member).alone_us),
                     ..Member::default()
                 }
+            }
+            Seen::Members { member, membership, .. } => {
+                self.members.of(member).is_replica = replica::is_replica(membership, member);
             }
             Seen::Stepped { status, voters } => {
                 return self.stepped(now_us, *status, voters).map_err(|it| it.at(status.id));

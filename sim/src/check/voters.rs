@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use lockstep_core::member::membership::replica;
+
 use super::Seen;
 
 #[derive(Clone, Debug, Default)]
@@ -11,6 +13,8 @@ pub struct Newest {
     index: u64,
     pub voters: BTreeSet<u64>,
     pub learners: BTreeSet<u64>,
+    /// These are among the learners.
+    pub(crate) replicas: Vec<u64>,
     /// Members whose machines are lost, with their disks.
     pub lost: BTreeSet<u64>,
 }
@@ -25,6 +29,7 @@ impl Newest {
             Seen::Lost { member } => drop(self.lost.insert(*member)),
             Seen::Members { index, membership, .. } if *index > self.index => {
                 self.index = *index;
+                self.replicas = replica::ids(membership);
                 self.voters = membership.voters().map(|member| member.id).collect();
                 self.learners = membership.learners().map(|member| member.id).collect();
             }

@@ -1,4 +1,4 @@
-//! Membership changes: `add`, `learner`, `promote`, `remove`, `update`, `replace`, `move-leader`.
+//! Membership changes: `add`, `learner`, `replica`, `promote`, `remove`, `update`, `replace`, `move-leader`.
 //!
 //! # Model
 //!
@@ -16,6 +16,7 @@
 //! ```text
 //! add 6 by 2                  add member 6 as a voter; the request goes to member 2
 //! learner 6 by 2              add member 6 as a learner
+//! replica 6 by 2              the same, and it runs with --replica: clients use it
 //! promote 6 by 2              make learner 6 a voter
 //! remove 3 by 2               remove member 3
 //! update 3 to 2391 by 2       give the peer URL of member 3 the port 2391
@@ -31,11 +32,13 @@ use super::built_in::BuiltIn;
 use super::crash::running;
 use super::links::{self, exists};
 use super::{DrawContext, Fault, Kind, Target};
+use crate::machine::Place;
 use crate::random::Random;
 use crate::words::Words;
 
 pub const ADD: Kind = Kind { name: "add", draw: draw_add, parse: |words| parse("add", words) };
 pub const LEARNER: Kind = Kind { name: "learner", draw: draw_learner, parse: |words| parse("learner", words) };
+pub(crate) const REPLICA: Kind = Kind { name: "replica", draw: draw_replica, parse: |words| parse("replica", words) };
 pub const PROMOTE: Kind = Kind { name: "promote", draw: draw_promote, parse: |words| parse("promote", words) };
 pub const REMOVE: Kind = Kind { name: "remove", draw: draw_remove, parse: |words| parse("remove", words) };
 pub const UPDATE: Kind = Kind { name: "update", draw: draw_update, parse: |words| parse("update", words) };
@@ -48,7 +51,7 @@ const PEER_PORT: u64 = 2380;
 
 /// Whether a kind of fault is one of the changes in this file.
 pub fn is_one(kind: &str) -> bool {
-    [ADD, LEARNER, PROMOTE, REMOVE, UPDATE, REPLACE, MOVE_LEADER].iter().any(|change| change.name == kind)
+    [ADD, LEARNER, REPLICA, PROMOTE, REMOVE, UPDATE, REPLACE, MOVE_LEADER].iter().any(|change| change.name == kind)
 }
 
 /// The peer URL with which a member is added.
@@ -112,6 +115,10 @@ fn draw_learner(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Faul
     asked(random, sight, What::Learner, *spare)
 }
 
+fn draw_replica(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
+    Some(replica(*sight.spares.first()?, links::someone_up(random, sight)?))
+}
+
 fn draw_promote(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = *sight.learners.first()?;
     asked(random, sight, What::Promote, member)
@@ -138,7 +145,7 @@ fn parse(kind: &'static str, words: &mut Words) -> Result<Box<dyn Fault>, String
     let member = words.member("the member")?;
     let what = match kind {
         "add" => What::Add,
-        "learner" => What::Learner,
+        "learner" | "replica" => What::Learner,
         "promote" => What::Promote,
         "remove" => What::Remove,
         _ => {
@@ -149,7 +156,7 @@ fn parse(kind: &'static str, words: &mut Words) -> Result<Box<dyn Fault>, String
     words.expect("by")?;
     let by = words.member("the member that is asked")?;
     words.end()?;
-    Ok(ask(Change { what, member }, by))
+    Ok(if kind == REPLICA.name { replica(member, by) } else { ask(Change { what, member }, by) })
 }
 
 /// The request for a change, which is sent to the member `by`.
@@ -163,6 +170,21 @@ fn ask(change: Change, by: u64) -> Box<dyn Fault> {
     };
     let fault = BuiltIn::new(kind.name, vec![change.member], format!("{}{to} by {by}", change.member), move |world| {
         running(world, by)?;
+        world.change_membership(by, change);
+        Ok(())
+    });
+    BuiltIn { changes: vec![change], ..fault }.boxed()
+}
+
+/// The machine keeps the flag if the request fails, and if its member is promoted or rejoins.
+fn replica(member: u64, by: u64) -> Box<dyn Fault> {
+    let change = Change { what: What::Learner, member };
+    let fault = BuiltIn::new(REPLICA.name, vec![member], format!("{member} by {by}"), move |world| {
+        running(world, by)?;
+        if !world.ids().contains(&member) || world.machine(member).place != Place::Spare {
+            return Err(format!("{member} is no spare"));
+        }
+        world.machine(member).member.has_replica_flag = true;
         world.change_membership(by, change);
         Ok(())
     });

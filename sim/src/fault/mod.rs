@@ -234,6 +234,7 @@ pub const KINDS: &[Kind] = &[
     // Membership changes by the operator.
     change::ADD,
     change::LEARNER,
+    change::REPLICA,
     change::PROMOTE,
     change::REMOVE,
     change::UPDATE,

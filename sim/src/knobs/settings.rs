@@ -18,6 +18,15 @@ impl Knobs {
         self.setting("episode ")
     }
 
+    /// Makes the seed add so many replicas as early as it can.
+    pub(crate) fn set_replicas(&mut self, count: u64) {
+        self.replace_setting("replicas ", (count > 0).then_some(&count.to_string()));
+    }
+
+    pub(crate) fn replicas(&self) -> u64 {
+        self.setting("replicas ").and_then(|count| count.parse().ok()).unwrap_or(0)
+    }
+
     /// The lines of the settings, and the names of the workloads.
     pub(crate) fn settings_and_work(&self) -> (BTreeSet<String>, BTreeSet<String>) {
         self.work.iter().cloned().partition(|entry| entry.contains(' '))

@@ -4,6 +4,7 @@ use lockstep_core::member::apply::Reply;
 use lockstep_core::member::driver::Failover;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::leaderless::Leadership;
+use lockstep_core::member::membership::replica;
 use lockstep_core::member::raft::{Input, Proposal};
 use lockstep_core::member::relay::{Effect, Envelope, Relay};
 use lockstep_core::ports::clock::Instant;
@@ -90,6 +91,12 @@ impl SimMember {
 }
 
 impl Process {
+    pub(super) fn learn_replicas(&mut self) {
+        let replicas = replica::ids(self.apply.applier().membership());
+        self.relay.iter_mut().for_each(|relay| relay.set_replicas(replicas.clone()));
+        self.consensus.set_replicas(replicas);
+    }
+
     /// Proposes the request of a client, which may have to be proposed again.
     pub(super) fn propose_for_client(&mut self, id: u64, proposal: Proposal) {
         self.proposed.insert(id, proposal.clone());

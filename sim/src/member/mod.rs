@@ -19,7 +19,7 @@ use lockstep_core::member::driver::{
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::hashes::CompactionHashes;
 use lockstep_core::member::jobs::v2_expiry::Expiry;
-use lockstep_core::member::membership::{Member, Membership, generation, ids};
+use lockstep_core::member::membership::{DEFAULT_MAX_LEARNERS, Member, Membership, generation, ids, replica};
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::{Fetch, Input, Persist, Proposal, ReadRequest, Standing, Status, Yielded};
 use lockstep_core::member::relay::Relay;
@@ -224,6 +224,8 @@ pub struct SimMember {
     setup: Setup,
     limits: turns::Limits,
     failover: failover::Flags,
+    /// `--replica`.
+    pub(crate) has_replica_flag: bool,
     has_slow_transfers: bool,
     repairs_rows: bool,
     /// A compaction has met a damaged page, in this process or an earlier one.
@@ -321,6 +323,7 @@ impl SimMember {
             disk: MemDisk::new(),
             limits: Default::default(),
             failover: Default::default(),
+            has_replica_flag: false,
             has_slow_transfers: false,
             repairs_rows: false,
             may_have_left_rows: false,
@@ -417,6 +420,10 @@ impl SimMember {
             batch_operations: BATCH_OPERATIONS.get(),
         });
         booted.applier.set_quota(self.setup.quota_bytes);
+        booted.applier.set_max_learners(Some(DEFAULT_MAX_LEARNERS));
+        if self.has_replica_flag {
+            booted.applier.set_replica(self.id);
+        }
         booted.applier.set_deferring(Some(if self.limits.sweep_keys == 0 {
             fair::SWEEP_KEYS
         } else {
@@ -506,6 +513,10 @@ impl SimMember {
             (_, Input::Message(message)) if message.r#type() == raftpb::MessageType::MsgSnap => {
                 self.receive_snapshot(message);
             }
+            (Some(process), Input::Tick) => {
+                process.learn_replicas();
+                process.input(Input::Tick);
+            }
             (Some(process), input) => process.input(input),
         }
     }
@@ -534,6 +545,9 @@ impl SimMember {
         let (name, client_urls) = (format!("m{machine}"), vec![format!("http://m{machine}:2379")]);
         let mut request = generation::publication(self.id, Attributes { name, client_urls }, false);
         self.membership()?.sign(&mut request);
+        if self.has_replica_flag {
+            replica::declare(&mut request, true);
+        }
         self.propose(request, expires)
     }
 

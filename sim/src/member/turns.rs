@@ -10,6 +10,7 @@ use lockstep_core::member::driver::{SMALL_BATCH_WAIT_MS, admission};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, Passed, Proposals, Ticket, cost, work};
 use lockstep_core::member::jobs::quota::{self, Recheck};
+use lockstep_core::member::membership::replica;
 use lockstep_core::member::raft::{Input, Proposal, ReadRequest, withdrawal};
 use lockstep_core::member::tenants::history::{self, Space, Writing};
 use lockstep_core::member::tenants::{Reserved, Tenants};
@@ -95,7 +96,8 @@ impl SimMember {
         let id = process.next_id(self.id);
         request.header.get_or_insert_default().id = id;
         let write = Short { has_read: false, client, request, times: (now, expires) };
-        if write.fits(self.setup.quota_bytes, process.view.size_bytes()) {
+        let is_replica = self.has_replica_flag && replica::lacks_vote(process.apply.applier().membership(), self.id);
+        if is_replica || write.fits(self.setup.quota_bytes, process.view.size_bytes()) {
             self.enter(now, id, &write);
         } else {
             process.requests.insert(id);

@@ -42,12 +42,13 @@ const TURNS: usize = 4;
 const LEAST_SHARE: Duration = Duration::from_secs(5);
 const SHRINK_AT_MOST: Duration = Duration::from_secs(20);
 /// Mutants that need lines which few seeds draw. Each is tested with a scenario, whose timing the seeds vary.
-const SCRIPTED: [(Mutant, &str); 7] = [
+const SCRIPTED: [(Mutant, &str); 8] = [
     (Mutant::ChainNeverRead, LOST_OBJECTS),
     (Mutant::PrunedUnverified, LOST_OBJECTS),
     (Mutant::ConflictTakenForSuccess, LOST_OBJECTS),
     (Mutant::RemovedMemberHeard, include_str!("../../scenarios/removed-member-campaigns.scenario")),
     (Mutant::LearnerRefusesToVote, include_str!("../../scenarios/promoted-unaware.scenario")),
+    (Mutant::ReplicaConfirmsRead, include_str!("../../scenarios/replica-beside-old-leader.scenario")),
     (Mutant::LeaderLeavesAtOnce, include_str!("../../scenarios/removed-leader-is-needed.scenario")),
     (Mutant::OldPreVoteIgnored, include_str!("../../../docs/gallery/etcd-8501.scenario")),
 ];

@@ -25,6 +25,9 @@ pub(crate) struct WorldArgs {
     /// Number of cluster members; each seed draws it unless given, mostly 3
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=9))]
     pub members: Option<u64>,
+    /// Number of replicas that join and serve clients; unless given, every ninth seed has one or two
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(0..=4))]
+    pub replicas: Option<u64>,
     /// Only episodes about this subject. Without this, --until and --profile, nine seeds in ten are episodes
     #[arg(long, value_name = "SUBJECT", value_parser = parse_subject, conflicts_with_all = ["until", "profile"])]
     pub episode: Option<&'static Subject>,
@@ -65,6 +68,8 @@ impl WorldArgs {
             knobs.faults = self.faults.iter().cloned().collect();
             knobs.set_episode(knobs.episode().and(Some("")));
         }
+        let is_drawn = self.faults.is_empty() && self.profile.unwrap_or_default() == Profile::Swarm;
+        knobs.add_replicas(self.replicas.unwrap_or(if is_drawn { Knobs::draw_replicas(seed) } else { 0 }));
         for (name, value) in &self.knobs {
             knobs.set(name, *value).expect("the parser has checked the name");
         }
@@ -97,6 +102,7 @@ impl WorldArgs {
         let list = |names: &[String]| (!names.is_empty()).then(|| names.join(","));
         let options = [
             ("members", self.members.map(|members| members.to_string())),
+            ("replicas", self.replicas.map(|replicas| replicas.to_string())),
             ("episode", self.episode.map(|subject| subject.name.to_owned())),
             ("until", self.until.map(|ms| print_time(ms * 1_000))),
             ("profile", self.profile.map(|profile| profile.name().to_owned())),

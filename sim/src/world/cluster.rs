@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::membership::{Membership, reconfigure};
+use lockstep_core::member::membership::{Membership, reconfigure, replica};
 use lockstep_proto::raftpb::{ConfChange, Entry, EntryType};
 use prost::Message;
 
@@ -153,7 +153,7 @@ impl Site {
         self.ids().into_iter().filter(|id| self.cluster.belongs(*id) && self.takes_part(*id)).collect()
     }
 
-    /// The member that a client tries after the member `after`: the voter with the next higher id, or else the
+    /// The member that the operator tries after the member `after`: the voter with the next higher id, or else the
     /// first voter.
     pub(super) fn next_voter(&self, after: u64) -> u64 {
         let voters = self.voters();
@@ -170,7 +170,11 @@ impl Site {
 impl World {
     /// Proposes a membership change at the member `by`. A proposal that fails is not repeated.
     pub fn change_membership(&mut self, by: u64, change: Change) {
-        self.propose_change(by, change, &change.request());
+        let mut request = change.request();
+        if let reconfigure::Change::Add { max_learners, .. } = &mut request {
+            *max_learners = self.site.learner_limit(by);
+        }
+        self.propose_change(by, change, &request);
     }
 
     /// `request` has the details of `change`. Returns the id of the proposal.
@@ -235,6 +239,7 @@ impl World {
                     continue;
                 }
                 machine.place = Place::Member;
+                machine.member.has_replica_flag &= replica::lacks_vote(membership, id);
                 self.site.start_after(id, JOIN_US);
             }
         }

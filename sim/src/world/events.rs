@@ -146,6 +146,8 @@ pub(super) enum What {
     },
     CoreBegins,
     DrawOut,
+    /// A run from a seed wants so many replicas.
+    AddReplicas(u64),
     CoreStands,
     RestBegins,
 }

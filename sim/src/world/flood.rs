@@ -28,7 +28,7 @@ pub(super) fn flood(site: &mut Site, round: u64) {
         return;
     }
     plan_flood(site, round + 1);
-    let among: Vec<u64> = site.voters().into_iter().filter(|id| site.is_up(*id)).collect();
+    let among: Vec<u64> = site.endpoints().into_iter().filter(|id| site.is_up(*id)).collect();
     let Some(&id) = among.iter().cycle().nth(round as usize) else { return };
     let requests = if site.knobs.tenant_keys > 0 && !site.machines[&id].member.has_tenant(TENANT) {
         let (name, prefixes) = (TENANT.to_owned(), vec![PREFIX.into()]);

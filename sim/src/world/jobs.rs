@@ -10,6 +10,7 @@ use lockstep_core::member::jobs::defrag::{DefragJob, File, Turn};
 use lockstep_core::member::jobs::routine::{
     Action, CompactionCheckJob, CompactorJob, Facts, Note, Outcome, PeriodicCheckJob, QuotaJob, Routine,
 };
+use lockstep_core::member::membership::replica;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::sometimes;
@@ -133,6 +134,10 @@ impl Jobs {
                     self.judge_turn(site, id, turn, result);
                     continue;
                 }
+                Note::ReplicaDiffers => {
+                    let story = format!("member {id} has the voters' data, but gives up its store");
+                    return site.note(Err(Failure { checker: "process", place: "a member stops", story }));
+                }
                 _ => continue,
             };
             site.tell(id, fact);
@@ -179,7 +184,9 @@ impl Jobs {
                 (wait_ms, job.outcome) = (0, Outcome::Hashed(hashed));
             }
             Action::AskPeers { revision, pause_ms } => {
-                let answers: Answers = site.members().into_iter().filter(|it| *it != id).map(|it| (it, None)).collect();
+                let known = site.machines[&id].member.membership().expect("it runs");
+                let is_witness = |peer: &u64| *peer != id && !replica::is_replica(known, *peer);
+                let answers: Answers = site.members().into_iter().filter(is_witness).map(|it| (it, None)).collect();
                 for &(peer, _) in &answers {
                     let connects = site.is_up(peer) && !site.network.is_cut(id, peer);
                     job.open += usize::from(connects);

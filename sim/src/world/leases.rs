@@ -368,7 +368,7 @@ impl LeaseCalls {
     /// Schedules the next keep-alive of a lease. If the last keep-alive failed at the member `failed`, the next
     /// keep-alive goes to another member.
     fn next_turn(&mut self, site: &mut Site, lease: i64, sent_us: u64, failed: Option<u64>) {
-        let other = failed.map(|member| site.next_voter(member));
+        let other = failed.map(|member| site.next_endpoint(member));
         let Some(kept) = self.kept.get_mut(&lease) else { return };
         kept.turn += 1;
         let due_us = match other {

@@ -45,6 +45,7 @@ mod process;
 mod reconfigure;
 mod relays;
 mod repair;
+mod replicas;
 mod restored;
 mod schedule;
 mod site;
@@ -221,12 +222,14 @@ impl World {
             checkers.retain(|checker| mutation.checkers().contains(&checker.name()));
         }
         checkers.extend(plugins.checkers);
-        let wipes = |line: &scenario::Event| {
+        let needs_guards = |line: &scenario::Event| {
             let example = line.what.step().and_then(director::Step::example);
-            matches!(example.as_ref().unwrap_or(&line.what), scenario::What::Fault(f) if f.kind() == wipe::KIND.name)
+            let kinds = [wipe::KIND.name, fault::change::REPLICA.name];
+            matches!(example.as_ref().unwrap_or(&line.what), scenario::What::Fault(f) if kinds.contains(&f.kind()))
         };
-        let guards =
-            Guards::new(knobs.publish + knobs.strict_reconfig + knobs.auto_rejoin > 0 || lines.iter().any(wipes));
+        let guards = Guards::new(
+            knobs.publish + knobs.strict_reconfig + knobs.auto_rejoin > 0 || lines.iter().any(needs_guards),
+        );
         let site = Site {
             now_us: 0,
             end_us: (knobs.safety_ms + knobs.core_ms + knobs.rest_ms) * 1_000,
@@ -462,6 +465,7 @@ impl World {
             What::FaultOver(number) => self.fault_over(number)?,
             What::DiskReturns { member } => self.disk_returns(member)?,
             What::CoreBegins => self.core_begins()?,
+            What::AddReplicas(count) => self.add_replicas(count)?,
             What::DrawOut => self.draw_out()?,
             What::CoreStands => self.core_stands()?,
             What::RestBegins => self.rest_begins()?,

@@ -26,6 +26,10 @@ impl Connections {
         if site.knobs.strict_reconfig > 0 || site.knobs.spares > 0 && site.knobs.publish > 0 {
             self.note_connections(site);
             self.try_change(site);
+            for leader in site.leaders() {
+                let learners = self.checks(site, leader).map(|it| it.learners_to_promote()).unwrap_or_default();
+                learners.into_iter().for_each(|id| site.judge_promotion(id, "--auto-promote-learners"));
+            }
             site.after(POLL_US, 0, 0, What::PollConnections);
         }
     }

@@ -9,6 +9,7 @@ use super::traps::TRAP_KINDS;
 use super::{World, drawing, episode, health, operator, plot, process, wiped};
 use crate::check::Seen;
 use crate::fault::budget::{Budget, Standing};
+use crate::fault::change::REPLICA;
 use crate::fault::left_out::LeftOut;
 use crate::fault::{self, DrawContext, Fault};
 use crate::knobs::Knobs;
@@ -23,6 +24,8 @@ const AIMS: usize = 16;
 /// A running member seldom reads its files again. So half of these faults are followed at once by one of [`CRASHES`].
 const READ_AT_START: &[&str] = &["rot-wal", "rot-store", "corrupt", "read-error"];
 const CRASHES: &[&str] = &["crash", "crash-prefix", "crash-torn"];
+/// The pause between two requests for a replica.
+const REPLICA_US: u64 = 600_000;
 
 #[derive(Default)]
 pub(super) struct FaultSchedule {
@@ -67,6 +70,10 @@ impl World {
     }
 
     pub(super) fn plan_faults(&mut self, seed: u64) {
+        if self.site.knobs.replicas() > 0 && !self.options.without.contains(REPLICA.name) {
+            self.site.script(2 * REPLICA_US, What::AddReplicas(self.site.knobs.replicas()));
+        }
+        self.site.knobs.set_replicas(0);
         let Some(plot) = self.site.knobs.episode().map(str::to_owned) else {
             self.next_fault();
             return self.site.script(self.site.knobs.safety_ms * 1_000 + 1, What::DrawOut);
@@ -83,6 +90,22 @@ impl World {
         if self.site.knobs.fault_every_ms > 0 {
             episode::fault_times_us(seed, &plot).into_iter().for_each(|at_us| self.site.script(at_us, What::DrawFault));
         }
+    }
+
+    /// Asks for one replica after the other, until the cluster has so many.
+    pub(super) fn add_replicas(&mut self, count: u64) -> Result<(), Failure> {
+        let site = &mut self.site;
+        let added = site.members().into_iter().filter(|id| site.has_replica_flag(*id)).count() as u64;
+        if added >= count || site.phase != Phase::Safety {
+            return Ok(());
+        }
+        site.script(site.now_us + REPLICA_US, What::AddReplicas(count));
+        let mut sight = sight(site, &site.knobs);
+        // A request may be late instead of lost, so it is repeated for the same machine.
+        sight.spares.sort_unstable();
+        sight.up.retain(|id| sight.leaders.contains(id));
+        let fault = aim(&REPLICA, 0, &mut Random::new(site.now_us, Purpose::Process), &sight);
+        fault.filter(|fault| self.admit(&**fault)).map_or(Ok(()), |fault| self.strike_now(fault, true))
     }
 
     fn next_fault(&mut self) {

@@ -105,7 +105,7 @@ impl Knobs {
         // All membership changes are enabled together, because most depend on others: a promotion needs a learner.
         if r.permille(CHANGES_PERMILLE) {
             let changes = fault::drawable_kinds().map(|kind| kind.name).filter(|name| fault::change::is_one(name));
-            drawn.faults.extend(changes.map(str::to_owned));
+            drawn.faults.extend(changes.filter(|name| *name != fault::change::REPLICA.name).map(str::to_owned));
             drawn.spares = r.between(2, 4);
         }
         (drawn.users, drawn.v2) = (r.permille(USERS_PERMILLE).into(), r.permille(V2_PERMILLE).into());
@@ -181,6 +181,24 @@ impl Knobs {
                 ..plain
             },
         }
+    }
+
+    /// Every ninth seed has replicas, unless the user names their number. So each subject meets them.
+    pub(crate) fn draw_replicas(seed: u64) -> u64 {
+        if seed.is_multiple_of(9) { Random::new(seed.rotate_left(16), Purpose::Knobs).between(1, 2) } else { 0 }
+    }
+
+    /// The fleet has no replicas.
+    pub(crate) fn add_replicas(&mut self, count: u64) {
+        if count == 0 || self.faults.contains(fault::operator::KIND.name) {
+            return;
+        }
+        self.spares = (self.spares + count).min(MOST_MEMBERS);
+        if self.episode().is_some() {
+            // The strict checks refuse each addition in the first five seconds, when the faults have begun.
+            self.strict_reconfig = 0;
+        }
+        self.set_replicas(count);
     }
 
     fn with_repairs(mut self, random: &mut Random) -> Knobs {

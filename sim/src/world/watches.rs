@@ -269,7 +269,7 @@ impl Watches {
         let Some(first) = names.first() else { return Ok(()) };
         let Watcher { client, member: former, .. } = self.watchers[first];
         let serves = |id: &u64| site.is_up(*id) && !site.machines[id].is_guarded && site.machines[id].client_cuts == 0;
-        if let Some(member) = site.voters().into_iter().filter(serves).min_by_key(|id| (*id <= former, *id)) {
+        if let Some(member) = site.endpoints().into_iter().filter(serves).min_by_key(|id| (*id <= former, *id)) {
             if site.machine(member).member.leadership() != Leadership::Missing {
                 return self.resume(site, clients, (client, member), names);
             }

@@ -109,6 +109,11 @@ impl Cluster {
         self.members.values().filter(|it| it.status.role == Role::Leader).max_by_key(|it| it.status.term)
     }
 
+    /// The running members that are no replicas. Only they matter for the choice of a leader.
+    pub(super) fn without_replicas(&self) -> impl Iterator<Item = u64> + Clone {
+        self.members.keys().copied().filter(|id| !self.newest.replicas.contains(id))
+    }
+
     pub(super) fn is_healthy(&self, id: u64) -> bool {
         self.health.of(id) == Condition::Healthy && self.members.contains_key(&id)
     }

@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 
 use lockstep_core::member::raft::{Role, Status};
+use lockstep_core::sometimes;
 use lockstep_proto::raftpb::MessageType;
 
 use super::Bounds;
@@ -136,8 +137,9 @@ impl Duties {
         let has_majority = cluster.are_majority(|id| cluster.majority.contains(&id) && !self.of(id).is_exempt(now_us));
         for id in Vec::from_iter(self.members.keys().copied()) {
             let is_served = cluster.leader().is_none_or(|it| self.is_served(now_us, it.status.id, id, cluster));
-            let is_free =
-                is_bounded && has_majority && cluster.majority.contains(&id) && !self.of(id).is_exempt(now_us);
+            let is_replica = leader.is_some() && cluster.newest.replicas.contains(&id);
+            let is_obliged = is_replica || cluster.majority.contains(&id);
+            let is_free = is_bounded && has_majority && is_obliged && !self.of(id).is_exempt(now_us);
             let may_lag = cluster.leader().is_some_and(|it| is_throttled(now_us, it.status.id, id, cluster, bounds));
             let duty = match leader {
                 Some(_) if !is_served => Duty::None,
@@ -145,6 +147,7 @@ impl Duties {
                 _ if is_free => Duty::Recover,
                 _ => Duty::None,
             };
+            sometimes!(is_replica && duty == Duty::Serve, "judged: replica serves");
             let owed = self.members.entry(id).or_default();
             if duty == Duty::None || !is_served || may_lag {
                 owed.target = committed;

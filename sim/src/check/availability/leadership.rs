@@ -87,7 +87,7 @@ impl Leadership {
         let Scene { now_us, cluster, duties, bounds } = scene;
         self.vacancy = None;
         let Some((leader, _)) = self.firm else { return };
-        let others = cluster.members.keys().copied().filter(|id| *id != leader.id);
+        let others = cluster.without_replicas().filter(|id| *id != leader.id);
         let is_silent = !cluster.members.contains_key(&leader.id)
             || cluster.health.of(leader.id) == Condition::Faulty
             || others.clone().all(|id| cluster.health.link(leader.id, id) == LinkState::Cut);
@@ -204,19 +204,16 @@ impl Leadership {
         let Scene { now_us, cluster, bounds, .. } = scene;
         let penalty_us = self.transferred_us.map_or(0, |at_us| at_us + PENALTY_ELECTIONS * bounds.election_us);
         let since_us = since_us.max(cluster.changed_us).max(penalty_us);
-        let knobs = &bounds.knobs;
+        let (knobs, all) = (&bounds.knobs, cluster.without_replicas().count());
         let is_better = |id: &&u64| match knobs.priorities {
-            0 => {
-                direct_links(cluster, **id) == cluster.members.len()
-                    && direct_links(cluster, leader) < cluster.members.len()
-            }
+            0 => direct_links(cluster, **id) == all && direct_links(cluster, leader) < all,
             _ => knobs.priority(**id) > knobs.priority(leader) && cluster.is_calm(),
         };
         let is_sound = |id: &u64| {
             cluster.majority.contains(id) && cluster.reaches(leader, *id) && !cluster.members[id].may_be_damaged
         };
         let Some(better) = cluster.majority.iter().find(is_better).filter(|_| since_us < now_us) else { return Ok(()) };
-        if !has_plain_links(cluster, bounds) || !cluster.members.keys().all(is_sound) {
+        if !has_plain_links(cluster, bounds) || !cluster.without_replicas().all(|id| is_sound(&id)) {
             return Ok(());
         }
         sometimes!("judged: leader hands over to a better member");
@@ -240,5 +237,5 @@ fn has_plain_links(cluster: &Cluster, bounds: &Bounds) -> bool {
 
 /// The running members that this one reaches directly, including itself.
 fn direct_links(cluster: &Cluster, id: u64) -> usize {
-    cluster.members.keys().filter(|other| cluster.health.connects(id, **other)).count()
+    cluster.without_replicas().filter(|other| cluster.health.connects(id, *other)).count()
 }

@@ -32,6 +32,8 @@
 //! * `backlog grows`, `queues grow`: on any member: while its disk has work, it stops taking entries at
 //!   `backlog_bytes`, and its queues grow only with these entries.
 //!
+//! A healthy replica has the same bounds for requests, while its direct link to a working leader is sound.
+//!
 //! `database space exceeded` is an answer; `too many requests` and `no leader` are not. A request may take E / 2 longer
 //! if a message was lost, 400 ms longer while messages queue, and about E longer with tiny sizes or a quota.
 //!

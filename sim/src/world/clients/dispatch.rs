@@ -25,7 +25,7 @@ impl World {
         if self.site.clients_rest() {
             return Ok(());
         }
-        let among: Vec<u64> = self.site.voters().into_iter().filter(|id| !self.site.is_out(*id)).collect();
+        let among: Vec<u64> = self.site.endpoints().into_iter().filter(|id| !self.site.is_out(*id)).collect();
         let among = if among.is_empty() { self.site.ids() } else { among };
         let Some(random) = &mut self.clients.random else { return Ok(()) };
         let mut member = *random.pick(&among);

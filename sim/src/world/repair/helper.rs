@@ -173,7 +173,10 @@ impl World {
                 return None;
             };
             let aspires = rejoin::is_to_be_promoted(self.site.local(sponsor).cluster_id, member);
-            self.repairs.aspirants.extend(aspires.then_some(spare));
+            if aspires {
+                self.site.judge_promotion(applicant, "--auto-rejoin");
+                self.repairs.aspirants.insert(spare);
+            }
             member.id = spare;
             change::What::Learner
         } else {

@@ -108,7 +108,8 @@ impl World {
         let named = |id: u64| (format!("m{id}"), vec![peer_url(site.machines[&id].home)]);
         let is_other = |other: &u64| *other != id && matches!(site.machines[other].place, Member | Wiped);
         let ((name, peer_urls), others) = (named(id), site.ids().into_iter().filter(is_other).map(named).collect());
-        let applicant = Applicant { name, peer_urls, nonce: self.repairs.lives, ..Applicant::default() };
+        let (nonce, is_replica) = (self.repairs.lives, site.has_replica_flag(id));
+        let applicant = Applicant { name, peer_urls, nonce, is_replica, ..Applicant::default() };
         Setup { flags: site.repair_flags(), files: site.files_of(id), applicant, others }
     }
 
@@ -258,7 +259,9 @@ impl World {
             old.contents(path).and_then(|contents| disk.plant(path, &contents)).expect("a file of this disk");
         }
         self.retire(id, Lost, "rejoined");
+        let has_replica_flag = self.site.has_replica_flag(id);
         let machine = self.site.machine(new);
+        machine.member.has_replica_flag = has_replica_flag;
         (machine.place, machine.home) = (Member, home);
         machine.member.replace_disk(disk);
         self.site.start_after(new, 0);
@@ -330,7 +333,8 @@ fn judge_survey(id: u64, heard: &[Heard], action: &Action) -> Result<(), Failure
             sometimes!("judged: role after rejoining");
             // A peer that is behind lists the member under its former ID.
             let mut own = started.iter().filter(|member| member.peer_urls == applicant.peer_urls || member.id == id);
-            demand(own.any(|it| it.is_learner == applicant.stays_learner), id, "rejoining changes a role")
+            let keeps_role = own.any(|it| (it.is_learner || applicant.is_replica) == applicant.stays_learner);
+            demand(keeps_role, id, "rejoining changes a role")
         }
         _ => Ok(()),
     }
