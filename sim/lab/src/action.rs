@@ -144,6 +144,7 @@ impl Action {
             }
             ["add", member, "by", by] => change(Change::Add, member, by),
             ["learner", member, "by", by] => change(Change::Learner, member, by),
+            ["replica", member, "by", by] => change(Change::Replica, member, by),
             ["promote", member, "by", by] => change(Change::Promote, member, by),
             ["remove", member, "by", by] => change(Change::Remove, member, by),
             ["move-leader", _] => Action::MoveLeader,

@@ -32,6 +32,7 @@ pub(crate) struct Member {
     pub place: Cell<Place>,
     /// For the flags of its next start.
     knobs: RefCell<Knobs>,
+    has_replica_flag: Cell<bool>,
     pub client_url: String,
     /// Where the member listens for peers.
     pub peer_url: String,
@@ -67,6 +68,7 @@ pub(crate) enum Place {
 pub(crate) enum Change {
     Add,
     Learner,
+    Replica,
     Promote,
     Remove,
 }
@@ -82,6 +84,7 @@ impl Member {
             id: Cell::new(0),
             place: Cell::new(if is_spare { Place::Spare } else { Place::Voter }),
             knobs: RefCell::new(knobs.clone()),
+            has_replica_flag: Cell::new(false),
             client_url,
             peer_url,
             relay_url,
@@ -111,6 +114,12 @@ impl Lab {
 
     pub(crate) fn voters(&self) -> Vec<u64> {
         self.members.iter().filter(|member| member.place.get() == Place::Voter).map(|member| member.number).collect()
+    }
+
+    /// The members that serve clients: voters and replicas.
+    pub(crate) fn endpoints(&self) -> Vec<u64> {
+        let serves = |it: &&Member| it.place.get() == Place::Voter || it.belongs() && it.has_replica_flag.get();
+        self.members.iter().filter(serves).map(|member| member.number).collect()
     }
 
     pub(crate) fn next_voter(&self, after: u64) -> u64 {
@@ -212,6 +221,7 @@ impl Lab {
                 command.env(format!("ETCD_{}", flag.to_uppercase().replace('-', "_")), (knob > 0).to_string());
             }
         }
+        command.args(member.has_replica_flag.get().then_some("--replica"));
         command.args(self.tls.iter().flat_map(|tls| &tls.flags)).args(&self.setup.flags);
         let log = File::options().create(true).append(true).open(self.log_path(*number))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
@@ -244,12 +254,13 @@ impl Lab {
         let (member, id) = (self.member(number), self.member(number).id.get());
         self.has_changes.set(true);
         match change {
-            Change::Add | Change::Learner if member.place.get() != Place::Spare => Err(format!("{number} is no spare")),
-            Change::Add | Change::Learner => {
-                let add = MemberAddRequest {
-                    peer_ur_ls: vec![member.relay_url.clone()],
-                    is_learner: change == Change::Learner,
-                };
+            Change::Add | Change::Learner | Change::Replica if member.place.get() != Place::Spare => {
+                Err(format!("{number} is no spare"))
+            }
+            Change::Add | Change::Learner | Change::Replica => {
+                member.has_replica_flag.set(change == Change::Replica);
+                let add =
+                    MemberAddRequest { peer_ur_ls: vec![member.relay_url.clone()], is_learner: change != Change::Add };
                 let added: lockstep_proto::etcdserverpb::MemberAddResponse =
                     self.admin(by, "Cluster/MemberAdd", add).await?;
                 member.id.set(added.member.map_or(0, |added| added.id));

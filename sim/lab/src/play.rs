@@ -234,11 +234,11 @@ impl Lab {
         }
     }
 
-    /// Each voter must answer a linearizable read, and show its witness all revisions up to that answer.
+    /// Each endpoint must answer a linearizable read, and show its witness all revisions up to that answer.
     async fn come_to_rest(&self) -> Result<Ends, Verdict> {
         let mut ends = Ends::new();
-        for member in self.voters() {
-            let is_gone = || !self.voters().contains(&member);
+        for member in self.endpoints() {
+            let is_gone = || !self.endpoints().contains(&member);
             let end = self.patiently(async || if is_gone() { Ok(None) } else { self.all_keys(member).await.map(Some) });
             let Some(end) = end.await.or_else(|story| fail("progress", "no progress", story))? else { continue };
             let revision = end.header.as_ref().map_or(0, |header| header.revision);

@@ -101,6 +101,13 @@ fn one_member_campaigns_without_pre_vote() {
 }
 
 #[test]
+fn a_replica_serves_its_clients() {
+    let lines = "members 1; until 4s; knob spares 1; knob request_timeout_ms 15000; 0s replica 2 by 1; \
+                 load kubernetes every 50ms at 1,2; load watch every 100ms at 2; load lease every 100ms at 2";
+    Bench::new(lines).check(&[lockstepd()], "file", 0, "verdict     ok");
+}
+
+#[test]
 fn each_fault_of_a_process_stops_its_answers() {
     for fault in ["stall 1 log", "pause 1", "kill 1", "cut-clients 1"] {
         let lines = format!("members 1; until 4s; load put every 50ms; 0.5s {fault} for 3s; expect gap above 1.5s");
