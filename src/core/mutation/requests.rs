@@ -46,9 +46,7 @@ rows! {
         source: "thesis 6.4",
         checkers: UNCONFIRMED,
         trigger: ABSENCES,
-        members: 3,
-        knobs: [("clients", 8), ("think_most_ms", 50), ("fault_every_ms", 500)],
-        faults: ["replica", "split"],
+        knobs: [],
     }
 
     /// Reads rely on the leader's lease instead of a round of heartbeats. A leader that was paused or cut off, or
