@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::{HeaderMap, header};
 use lockstep_core::member::error::{EtcdError, LEADER_NEEDS_TOKEN};
-use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::{Member, replica};
 use lockstep_host::net::url::Url;
 use lockstep_proto::etcdserverpb::{self as pb, cluster_server};
 use tonic::{Request, Response, Status};
@@ -63,8 +63,17 @@ impl cluster_server::Cluster for Cluster {
         if request.into_inner().linearizable {
             self.node.confirm().await.map_err(status)?;
         }
-        let members = self.node.membership().members().map(|m| m.to_pb()).collect();
-        Ok(Response::new(pb::MemberListResponse { header: self.node.header(0), members }))
+        let membership = self.node.membership();
+        let members = membership.members().map(|m| m.to_pb()).collect();
+        let mut response = Response::new(pb::MemberListResponse { header: self.node.header(0), members });
+        // etcd's messages have no field for these, and `lockstepctl` cannot reach pages at every endpoint.
+        let ids = Vec::from_iter(replica::ids(&membership).iter().map(|id| format!("{id:x}")));
+        if !ids.is_empty() {
+            let metadata = response.metadata_mut();
+            metadata.insert("lockstep-replicas", ids.join(",").parse().expect("digits and commas"));
+            metadata.insert("lockstep-replicas-exempt", u16::from(replica::learner_limit(&membership, 1) > 1).into());
+        }
+        Ok(response)
     }
 
     async fn member_promote(&self, request: Request<pb::MemberPromoteRequest>) -> Answer<pb::MemberPromoteResponse> {

@@ -19,7 +19,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use lockstep_core::member::boot;
 use lockstep_core::member::bump::MOST_AMOUNT;
-use lockstep_core::member::membership::{Member, Membership};
+use lockstep_core::member::membership::{Member, Membership, replica};
 use lockstep_core::member::repair::with_doctor;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::wal;
@@ -230,6 +230,7 @@ pub(crate) fn members(membership: &Membership) -> Vec<Value> {
             "id": format!("{:x}", member.id),
             "name": member.shown(),
             "is_learner": member.is_learner,
+            "is_replica": replica::is_replica(membership, member.id),
             "client_urls": member.client_urls,
             "peer_urls": member.peer_urls,
         })

@@ -58,6 +58,7 @@ pub(crate) struct Settings {
     pub max_learners: u64,
     pub auto_repair: bool,
     pub auto_rejoin: bool,
+    pub replica: bool,
     pub force_new_cluster: bool,
     #[serde(skip)]
     pub demands_certificates: bool,

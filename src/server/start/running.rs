@@ -403,6 +403,7 @@ pub(super) fn settings(config: &Config) -> Arc<Settings> {
         max_learners: config.max_learners,
         auto_repair: config.auto_repair,
         auto_rejoin: config.auto_rejoin,
+        replica: config.replica,
         force_new_cluster: config.force_new_cluster && !config.is_forced_once,
         demands_certificates: rules(config).demands_certificates,
     })

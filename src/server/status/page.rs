@@ -82,12 +82,13 @@ fn members(html: &mut Html, report: &Report) {
     html.raw("<th class=\"number\">Entries behind</th></tr></thead><tbody>");
     for member in &report.members {
         let is_local = member.id == report.member_id;
+        let role = if member.is_replica { "replica" } else { member.role };
         html.raw("<tr><td><bdi>");
         match page_of(member).filter(|_| !is_local) {
             Some(url) => html.raw("<a href=\"").text(url).raw("/status\">").text(shown(member)).raw("</a>"),
             None => html.text(shown(member)),
         };
-        html.raw("</bdi><small>").text(&member.id).raw("</small></td><td>").text(member.role).raw("</td><td>");
+        html.raw("</bdi><small>").text(&member.id).raw("</small></td><td>").text(role).raw("</td><td>");
         match member.unreachable_ms {
             _ if is_local => html.raw("this member"),
             _ if let Some(via) = &member.relayed_by => {

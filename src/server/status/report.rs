@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use lockstep_core::calendar::Civil;
-use lockstep_core::member::membership::{Member, Membership};
+use lockstep_core::member::membership::{Member, Membership, replica};
 use lockstep_core::member::raft::Lag;
 use serde::{Serialize, Serializer};
 
@@ -14,7 +14,7 @@ use super::latencies::{self, Point, Quantiles};
 use super::problems::{Problem, Severity, problems};
 use crate::http::facts::Facts;
 use crate::jobs::archive::{Archiving, Health};
-use crate::node::Clearance;
+use crate::node::{Clearance, Node};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::slow_requests::SlowRequest;
 
@@ -54,7 +54,9 @@ pub(super) struct Report {
 pub(super) struct MemberReport {
     pub id: String,
     pub name: String,
+    /// A replica is a `learner`: earlier readers take any other role for a vote.
     pub role: &'static str,
+    pub is_replica: bool,
     pub client_urls: Vec<String>,
     pub peer_urls: Vec<String>,
     pub is_reachable: bool,
@@ -146,7 +148,7 @@ impl Report {
             applied_index: view.applied_index(),
             members: status.members(&membership),
             db_in_use_bytes: view.size_in_use_bytes(),
-            quota_bytes: node.quota_bytes(),
+            quota_bytes: node.quota_bytes().filter(|_| !node.is_replica()),
             full_disk: node.space.disk().lacking().map(|(_, place)| place),
             damaged_rows: node.newest(Clearance::MEMBER).known_damage(),
             facts: Facts::of(node, &status.transport, &status.settings),
@@ -178,22 +180,12 @@ impl Status {
 
     fn members(&self, membership: &Membership) -> Vec<MemberReport> {
         let (node, raft) = (&self.node, self.node.shown_status());
-        let leads = raft.leader == node.member_id;
         let report = |member: &Member| {
             let (is_local, via) = (member.id == node.member_id, node.cluster.via(member.id));
             let (is_reachable, since) = match self.transport.activity(member.id) {
                 _ if is_local || via.is_some() => (true, None),
                 Some((is_reachable, since)) => (is_reachable, Some(since)),
                 None => (false, None),
-            };
-            // Only the leader knows how far the others are. Any other member knows how far the leader was at its last
-            // heartbeat.
-            let newest = raft.commit.max(node.cluster.standing().leader_applied);
-            let lag_entries = match node.cluster.progress(member.id).filter(|_| leads) {
-                // It was away before this leader was elected.
-                Some((0, _)) if !is_reachable => None,
-                Some((matched, last)) => Some(last.saturating_sub(matched)),
-                None => (is_local && raft.leader != 0).then(|| newest.saturating_sub(raft.applied)),
             };
             MemberReport {
                 id: hex(member.id),
@@ -203,13 +195,14 @@ impl Status {
                     (_, true) => "learner",
                     _ => "follower",
                 },
+                is_replica: if is_local { node.is_replica() } else { replica::is_replica(membership, member.id) },
                 client_urls: member.client_urls.clone(),
                 peer_urls: member.peer_urls.clone(),
                 is_reachable,
                 reachable_ms: since.filter(|_| is_reachable).map(|since| ms(since.elapsed())),
                 unreachable_ms: since.filter(|_| !is_reachable).map(|since| ms(since.elapsed())),
                 relayed_by: via.map(|via| membership.member(via).map_or_else(|| hex(via), Member::shown)),
-                lag_entries,
+                lag_entries: lag_entries(node, member.id, is_reachable),
             }
         };
         membership.members().map(report).collect()
@@ -282,6 +275,22 @@ impl SlowReport {
 
 /// The time that the latencies cover, in milliseconds.
 pub(super) const COVERED_MS: u64 = latencies::COVERED.as_secs() * 1_000;
+
+/// Only the leader knows how far the others are. Any other member knows how far the leader was at its last heartbeat.
+pub(crate) fn lag_entries(node: &Node, id: u64, is_reachable: bool) -> Option<u64> {
+    let raft = node.shown_status();
+    let newest = raft.commit.max(node.cluster.standing().leader_applied);
+    match node.cluster.progress(id).filter(|_| raft.leader == node.member_id) {
+        // It was away before this leader was elected.
+        Some((0, _)) if !is_reachable => None,
+        // A cut-off replica must not look current only because nobody writes.
+        Some((matched, last)) if !is_reachable && matched >= last && replica::is_replica(&node.membership(), id) => {
+            None
+        }
+        Some((matched, last)) => Some(last.saturating_sub(matched)),
+        None => (id == node.member_id && raft.leader != 0).then(|| newest.saturating_sub(raft.applied)),
+    }
+}
 
 fn name_of_lag<S: Serializer>(lag: &Option<Lag>, out: S) -> Result<S::Ok, S::Error> {
     lag.map(Lag::name).serialize(out)

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use lockstep_core::base64;
 use lockstep_core::member::repair::with_doctor;
-use lockstep_host::client::{Retry, cluster, maintenance};
-use lockstep_proto::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
+use lockstep_host::client::{Retry, maintenance};
+use lockstep_proto::etcdserverpb::{StatusRequest, StatusResponse};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::client::{Client, Log, Settings};
+use crate::commands::replicas;
 use crate::flags::Flags;
 use crate::security;
 
@@ -173,12 +174,11 @@ async fn status_call(settings: &Settings, endpoint: &str, deadline: Instant) -> 
     client.log_in().await?;
     let ask = async |channel, request| maintenance(channel).status(request).await;
     let status = client.call(deadline, Retry::No, StatusRequest {}, ask).await?;
-    let ask = async |channel, request| cluster(channel).member_list(request).await;
-    let list = client.call(deadline, Retry::No, MemberListRequest { linearizable: false }, ask).await;
     let StatusResponse { header, leader, errors, db_size_quota, .. } = &status;
     let id = header.as_ref().map_or(0, |header| header.member_id);
     // A learner does not tell about the others.
-    let members = list.map(|list| list.members).unwrap_or_default();
+    let (list, replicas) = replicas::list(&client, deadline).await.unwrap_or_default();
+    let members = list.members;
     let name = members.iter().find(|member| member.id == id).map(|member| member.name.clone());
     let members: Vec<Value> = members
         .iter()
@@ -190,7 +190,10 @@ async fn status_call(settings: &Settings, endpoint: &str, deadline: Instant) -> 
             };
             let id = format!("{:x}", member.id);
             let (clients, peers) = (&member.client_ur_ls, &member.peer_ur_ls);
-            json!({ "id": id, "name": member.name, "role": role, "client_urls": clients, "peer_urls": peers })
+            json!({
+                "id": id, "name": member.name, "role": role, "is_replica": replicas.ids.contains(&member.id),
+                "client_urls": clients, "peer_urls": peers,
+            })
         })
         .collect();
     let problems: Vec<Value> = errors.iter().map(|text| json!({ "severity": "critical", "text": text })).collect();
@@ -206,6 +209,6 @@ async fn status_call(settings: &Settings, endpoint: &str, deadline: Instant) -> 
         "members": members,
         "db_size_bytes": status.db_size,
         "db_in_use_bytes": status.db_size_in_use,
-        "quota_bytes": (*db_size_quota > 0).then_some(*db_size_quota),
+        "quota_bytes": (*db_size_quota > 0 && !replicas.ids.contains(&id)).then_some(*db_size_quota),
     }))
 }

@@ -72,7 +72,7 @@ fn row(answer: &Answer, answers: &[Answer]) -> Vec<String> {
             };
             let mut row = vec![unknown(); HEAD.len()];
             row[0] = member.map_or_else(|| plain(at), name_of);
-            row[1] = member.and_then(|member| member["role"].as_str()).map_or_else(unknown, plain);
+            row[1] = member.and_then(role).map_or_else(unknown, plain);
             row[2] = state.to_owned();
             // Only the leader knows how far another member is.
             let lag = known().filter(is_here).find_map(|member| member["lag_entries"].as_u64());
@@ -82,11 +82,14 @@ fn row(answer: &Answer, answers: &[Answer]) -> Vec<String> {
     };
     let id = status["member_id"].as_str().unwrap_or_default();
     let of = |status| members(status).find(|member| member["id"].as_str() == Some(id));
-    let role = of(status).and_then(|member| member["role"].as_str()).unwrap_or(UNKNOWN);
+    let role = of(status).and_then(role).unwrap_or(UNKNOWN);
     // The leader knows best how far a member is.
     let leader = answers.iter().find(|answer| answer.member_id().is_some_and(|id| status["leader_id"] == id));
+    let leads = |answer: &&Answer| answer.status.as_ref().is_ok_and(|it| it["leader_id"] == it["member_id"]);
+    let leader = leader.or_else(|| answers.iter().find(leads).filter(|_| role == "replica"));
     let lag = [leader.and_then(|leader| leader.status.as_ref().ok()), Some(status)].into_iter().flatten();
     let lag = lag.filter_map(of).find_map(|member| member["lag_entries"].as_u64());
+    let lag = lag.filter(|lag| *lag > 0 || !status["leader_id"].is_null());
     let (size, quota) = (status["db_size_bytes"].as_u64(), status["quota_bytes"].as_u64());
     let percent = size.zip(quota).map(|(size, quota)| format!("{} %", size.saturating_mul(100) / quota.max(1)));
     vec![
@@ -99,6 +102,10 @@ fn row(answer: &Answer, answers: &[Answer]) -> Vec<String> {
         latency(status, "fsync_p99_ms"),
         latency(status, "apply_p99_ms"),
     ]
+}
+
+fn role(member: &Value) -> Option<&str> {
+    if member["is_replica"] == true { Some("replica") } else { member["role"].as_str() }
 }
 
 /// The worst that a member says about itself.

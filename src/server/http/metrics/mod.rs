@@ -33,6 +33,9 @@ impl Metrics {
     /// The page `/metrics` of a member, in Prometheus' text format.
     pub fn page(&self, node: &Node, transport: &Transport) -> Vec<u8> {
         let peers = page::peers(&format!("{:x}", node.member_id), &transport.reports());
-        self.page_with([page::member(node), page::troubles(node, transport), peers, page::detours(node)].concat())
+        let roles = page::roles(node, transport);
+        self.page_with(
+            [page::member(node), page::troubles(node, transport), peers, page::detours(node), roles].concat(),
+        )
     }
 }

@@ -1,5 +1,6 @@
 //! Metrics whose values are read only when a client requests `/metrics`: from the member and its peers.
 
+use lockstep_core::member::membership::replica;
 use lockstep_core::member::raft::Lag;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::{CLUSTER_VERSION, ETCD_VERSION, VERSION};
@@ -9,6 +10,7 @@ use prometheus::{Histogram, IntCounterVec, IntGaugeVec, Opts};
 
 use crate::node::{Clearance, Node};
 use crate::peer::{PeerReport, TransferReport, Transport};
+use crate::status::lag_entries;
 use crate::telemetry::metrics::process::{Families, counter, gauge};
 
 /// Metrics of the member's current state.
@@ -17,6 +19,7 @@ pub(super) fn member(node: &Node) -> Families {
     let view = node.newest(Clearance::MEMBER);
     let membership = node.membership();
     let is_learner = membership.member(node.member_id).is_some_and(|m| m.is_learner);
+    let quota_bytes = node.quota_bytes().filter(|_| !node.is_replica());
     let flag = |on: bool| if on { 1.0 } else { 0.0 };
     let id = format!("{:x}", node.member_id);
     let cluster_version = membership.version().unwrap_or(CLUSTER_VERSION);
@@ -28,6 +31,7 @@ pub(super) fn member(node: &Node) -> Families {
             flag(status.leader == node.member_id),
         ),
         ("etcd_server_is_learner", "Whether or not this member is a learner. 1 if is, 0 otherwise.", flag(is_learner)),
+        ("lockstep_is_replica", "1 if this member is a replica.", flag(node.is_replica())),
         (
             "etcd_server_proposals_committed_total",
             "The total number of consensus proposals committed.",
@@ -41,12 +45,12 @@ pub(super) fn member(node: &Node) -> Families {
         (
             "etcd_server_quota_backend_bytes",
             "Current backend storage quota size in bytes.",
-            node.space.reported_quota() as f64,
+            if node.is_replica() { -1.0 } else { node.space.reported_quota() as f64 },
         ),
         (
             "lockstep_quota_used_ratio",
             "The fraction of the storage quota in use. Above 0.8, compact and defragment, or raise the quota.",
-            node.quota_bytes().map_or(0.0, |quota| view.size_bytes() as f64 / quota.max(1) as f64),
+            quota_bytes.map_or(0.0, |quota| view.size_bytes() as f64 / quota.max(1) as f64),
         ),
         (
             "etcd_mvcc_db_total_size_in_bytes",
@@ -203,6 +207,22 @@ fn lagging(lag: Option<Lag>) -> Families {
         gauges.with_label_values(&[reason.name()]).set((lag == Some(*reason)).into());
     }
     gauges.collect()
+}
+
+/// For each member, whether it is a replica, and its lag if that is known here.
+pub(super) fn roles(node: &Node, transport: &Transport) -> Families {
+    let gauges = |name, help| IntGaugeVec::new(Opts::new(name, help), &["Remote"]).expect("the name is well-formed");
+    let replicas = gauges("lockstep_member_is_replica", "1 for each member that is a replica.");
+    let help = "By how many entries a member lags. Only the leader knows that of others; an unknown lag has no series.";
+    let (lags, membership) = (gauges("lockstep_member_lag_entries", help), node.membership());
+    for id in membership.members().map(|member| member.id) {
+        let labels = [format!("{id:x}")];
+        replicas.with_label_values(&labels).set(replica::is_replica(&membership, id).into());
+        if let Some(lag) = lag_entries(node, id, id == node.member_id || transport.active_since(id).is_some()) {
+            lags.with_label_values(&labels).set(lag as i64);
+        }
+    }
+    [replicas.collect(), lags.collect()].concat()
 }
 
 /// For each peer, whether another member relays to it, and which.
