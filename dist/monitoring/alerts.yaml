@@ -20,12 +20,17 @@ groups:
           runbook: docs/operating/alerts.md#noleader
 
       # The second part counts the members that the cluster lists, since a pod without an address is no target.
+      # Replicas do not count. One that is down is known by its last metrics, or by the target label role="replica".
       - alert: QuorumLost
         expr: >-
-          sum by (job) (up{job=~"lockstep.*|etcd|kube-etcd"})
-          <= count by (job) (up{job=~"lockstep.*|etcd|kube-etcd"}) / 2
-          or sum by (job) (up{job=~"lockstep.*|etcd|kube-etcd"})
-          <= max by (job) (sum by (job, instance) (etcd_network_known_peers)) / 2
+          sum by (job) (up{job=~"lockstep.*|etcd|kube-etcd", role!="replica"}
+          unless on (job, instance) last_over_time(lockstep_is_replica[1w]) == 1)
+          <= count by (job) (up{job=~"lockstep.*|etcd|kube-etcd", role!="replica"}
+          unless on (job, instance) last_over_time(lockstep_is_replica[1w]) == 1) / 2
+          or sum by (job) (up{job=~"lockstep.*|etcd|kube-etcd", role!="replica"}
+          unless on (job, instance) last_over_time(lockstep_is_replica[1w]) == 1)
+          <= max by (job) (sum by (job, instance) (etcd_network_known_peers
+          unless on (job, Remote) lockstep_member_is_replica == 1)) / 2
           unless max by (job) (etcd_server_has_leader) == 1
         for: 1m
         labels:
@@ -51,7 +56,11 @@ groups:
           runbook: docs/operating/alerts.md#memberdown
 
       - alert: MemberMissing
-        expr: max by (job) (sum by (job, instance) (etcd_network_known_peers)) - count by (job) (up) > 0
+        expr: >-
+          max by (job) (sum by (job, instance) (etcd_network_known_peers
+          unless on (job, Remote) lockstep_member_is_replica == 1))
+          - count by (job) (up{role!="replica"}
+          unless on (job, instance) last_over_time(lockstep_is_replica[1w]) == 1) > 0
         for: 5m
         labels:
           severity: warning

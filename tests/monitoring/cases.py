@@ -12,6 +12,9 @@ IDS = ["a1", "b2", "c3"]
 DAY_MINUTES = 24 * 60
 GIB = 1 << 30
 PENDING = "a pod without an address, which is no target"
+# The first member is the only voter. A value with a blank is in promtool's own notation.
+VOTER = {f'lockstep_member_is_replica{{Remote="{peer}"}}': "1" for peer in IDS[1:]}
+REPLICA = {**VOTER, "lockstep_is_replica": "1", "etcd_server_quota_backend_bytes": "-1"}
 
 
 def calls(method, code, kind="unary"):
@@ -99,6 +102,9 @@ CASES = [
     ({"QuorumLost": 1, "MemberDown": 3}, 60, [None, None, None]),
     ({"MemberMissing": 1}, 60, [{}, {}, PENDING]),
     ({"QuorumLost": 1, "MemberMissing": 1, "NoLeader": 1}, 60, [{"etcd_server_has_leader": "0"}, PENDING, PENDING]),
+    ({"MemberDown": 2}, 60, [VOTER] + [{"up": "0", "lockstep_is_replica": "1 stale"}] * 2),
+    ({}, 60, [VOTER, PENDING, PENDING]),
+    ({"QuorumLost": 1, "MemberDown": 1, "NoLeader": 2}, 60, [None] + [{**REPLICA, "etcd_server_has_leader": "0"}] * 2),
     ({"PeerDisconnected": 1}, 7, [{'etcd_network_active_peers{Local="a1",Remote="b2"}': "0"}]),
     ({"PeerRelayed": 1}, 3, [{'lockstep_peer_relayed{To="b2",Via="c3"}': "1"}]),
     ({"FrequentLeaderChanges": 1}, 30, [{"etcd_server_leader_changes_seen_total": "0+0.4"}] * 3),
@@ -156,6 +162,10 @@ def not_covered(rules):
     return [name for name in re.findall(r"- alert: (\w+)", rules.read_text()) if name not in covered]
 
 
+def values(value, steps):
+    return value if " " in value else f"{value if '+' in value else value + '+0'}x{steps}"
+
+
 def test(expected, minutes, changes, step):
     # Another program that has used up its file descriptors is not a member.
     other = 'job="node",instance="10.0.0.1:9100"'
@@ -176,8 +186,7 @@ def test(expected, minutes, changes, step):
     return {
         "name": " and ".join(expected) or "a healthy cluster",
         "interval": f"{step}m",
-        "input_series": [{"series": name, "values": f"{value if '+' in value else value + '+0'}x{minutes // step}"}
-                         for name, value in series.items()],
+        "input_series": [{"series": name, "values": values(value, minutes // step)} for name, value in series.items()],
         "promql_expr_test": [{"expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
                               "eval_time": f"{minutes}m", "exp_samples": samples}],
     }

@@ -15,7 +15,7 @@ use crate::util::yaml::{self, list, text};
 
 /// Series that Prometheus makes itself, and the labels that it adds to each target's series.
 const OF_PROMETHEUS: &[&str] = &["up", "ALERTS"];
-const OF_TARGETS: &[&str] = &["job", "instance"];
+const OF_TARGETS: &[&str] = &["job", "instance", "role"];
 
 const SEVERITIES: &[&str] = &["critical", "warning", "info"];
 
