@@ -44,7 +44,7 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
         disks.lock_log(config)?;
         repairs.blocking(|files| files.finish_putting_aside(), "putting the damaged files aside").await?;
     }
-    let forces = config.force_new_cluster && !is_force_left_over(repairs).await;
+    let forces = config.is_forced_once || config.force_new_cluster && !is_force_left_over(repairs).await;
     if let Some(reason) = files.divergence().filter(|_| !forces) {
         return Err(with_doctor(format!("member/diverged.json keeps this member from starting: {reason}")).into());
     }
@@ -199,7 +199,7 @@ async fn identify_cluster(
     let config = &discovery::find_members(repairs.config, dialer).await?;
     // As in etcd, the flag has no effect without data. It may be left over, and the volume may be missing.
     boot_config.force_new_cluster = false;
-    if config.replica && repairs.files.peers().is_none() && config.peers_to_ask()?.is_empty() {
+    if config.replica && repairs.files.peers().is_none() && config.peers_to_ask().is_ok_and(|urls| urls.is_empty()) {
         return Err("--replica joins a running cluster: name its members in --initial-cluster".to_owned().into());
     }
     if config.auto_rejoin

@@ -250,7 +250,7 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
             transport.pause();
         }
         // The client that has asked for this gets its response in this time.
-        tokio::time::sleep(LEAVE_DELAY).await;
+        tokio::time::sleep(if stopped == Stopped::Removed { LEAVE_DELAY } else { CLOSING_LIMIT }).await;
         stopped
     };
     tokio::pin!(removed);

@@ -76,10 +76,14 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     }
     missing::disable();
     let (settings, flags) = (Settings::read(context)?, &context.flags);
-    let take_survey = || Survey::take(&settings, &flags.list("assume-dead"));
+    let take_survey = || Survey::take(&settings, &flags.list("assume-dead"), flags.bool("dry-run"));
+    let began = Instant::now();
     let mut survey = take_survey()?;
-    let damage = probe::find_damage(&settings, &Vec::from_iter(survey.survivors.iter().map(|one| one.url.clone())));
-    survey.survivors.iter_mut().zip(damage).for_each(|(one, is_damaged)| one.is_corrupt |= is_damaged);
+    if !survey.is_takeover {
+        let urls = Vec::from_iter(survey.survivors.iter().map(|one| one.url.clone()));
+        let damage = probe::find_damage(&settings, &urls);
+        survey.survivors.iter_mut().zip(damage).for_each(|(one, is_damaged)| one.is_corrupt |= is_damaged);
+    }
     let read = || Archived::read(archive::open(flags, flags.bytes("archive-url"))?, survey.best());
     let archived = flags.changed("archive-url").then(read).transpose()?;
     show_plan(&survey, archived.as_ref());
@@ -111,7 +115,11 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         }
         again.check_waiting(last)
     };
-    check_again()?;
+    // The answers of any survey can be as old as the limit for a silent member.
+    let is_fresh = flags.bool("yes") && archived.is_none() && began.elapsed() < probe::LIMIT;
+    if !is_fresh {
+        check_again()?;
+    }
     let summary = match better {
         Some((archived, to)) => {
             let check_lost = || check_again().map_err(|failure| failure.message.unwrap_or_default());
@@ -204,6 +212,9 @@ fn from_survivor(settings: &Settings, survey: &Survey, archived_revision: i64) -
     drop(signals);
     let revision = wait_for_restart(settings, best)?;
     emit(format!("{name} is a cluster of its own, at revision {revision}; all older ones are compacted.\n").as_bytes());
+    if best.is_replica() {
+        emit(format!("{name} is a voter now: remove --replica from its configuration.\n").as_bytes());
+    }
     report_leavers(settings, leavers);
     let id = |hex: &str| u64::from_str_radix(hex, 16).unwrap_or_default();
     let (cluster_id, members) = (id(&best.cluster_id), vec![(id(&best.member_id), name.to_owned())]);

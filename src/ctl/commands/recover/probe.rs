@@ -17,13 +17,13 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use crate::client::{Client, Log, Settings, block_on, connect};
+use crate::commands::replicas::{self, Replicas};
 use crate::progress::{Stages, waiting};
 use crate::say_error;
 
 pub(super) const PAGE: &str = "/lockstep/recovery";
 pub(crate) const PAUSE: Duration = Duration::from_millis(250);
-const LIMIT: Duration = Duration::from_secs(3);
-const LATE: &str = "no answer within 3 s";
+pub(super) const LIMIT: Duration = Duration::from_secs(3);
 /// A member gives up its connection to a frozen or unplugged peer after 5 s.
 const LINK_PATIENCE: Duration = Duration::from_secs(8);
 /// A verification reads all files, so it may take so many times `--command-timeout`.
@@ -70,6 +70,8 @@ pub(crate) struct Member {
     pub id: String,
     pub name: String,
     pub is_learner: bool,
+    #[serde(default)]
+    pub is_replica: bool,
     pub client_urls: Vec<String>,
 }
 
@@ -109,6 +111,10 @@ impl Page {
 
     pub(super) fn is_learner(&self) -> bool {
         self.own().is_some_and(|member| member.is_learner)
+    }
+
+    pub(super) fn is_replica(&self) -> bool {
+        self.own().is_some_and(|member| member.is_replica)
     }
 
     /// Whether the member has a log or a store, however damaged.
@@ -158,22 +164,27 @@ impl Answer {
 }
 
 pub(crate) async fn ask(settings: &Settings, url: &str) -> Answer {
+    ask_within(settings, url, LIMIT).await
+}
+
+/// `limit` applies to the connection, and again to the page.
+pub(super) async fn ask_within(settings: &Settings, url: &str, limit: Duration) -> Answer {
     let address = settings.dialing.address(url);
     let is_cut = |why: &str| ["EOF", "connection reset by peer", "broken pipe"].iter().any(|end| why.ends_with(end));
     let of_tls = |why: &str| Answer::Unclear(format!("{why}; check the URL's scheme, --cacert, --cert and --key"));
     let (mut is_tls, dialing) = (address.is_tls, settings.dialing.dialer.dial(&address, Protocol::Http1));
-    match timeout(LIMIT, dialing).await {
+    match timeout(limit, dialing).await {
         Ok(Ok(_)) => {}
         Ok(Err(dialer::Error::Dial(why))) if why.ends_with("permission denied") => return Answer::Unclear(why),
         Ok(Err(dialer::Error::Dial(why))) => return Answer::Silent(why),
         // A TCP proxy accepts the connection before it dials its server.
         Ok(Err(dialer::Error::Handshake(why))) if is_cut(&why) => is_tls = false,
         Ok(Err(dialer::Error::Handshake(why))) => return of_tls(&why),
-        Err(_) => return Answer::Silent(LATE.to_owned()),
+        Err(_) => return Answer::Silent(late(limit)),
     }
     let closed = "the connection ends without an answer";
-    let answer = match request(settings, url, "GET", PAGE).await {
-        Err(why) if why == LATE => return Answer::Silent(why),
+    let Ok(page) = timeout(limit, settings.page(url, "GET", PAGE)).await else { return Answer::Silent(late(limit)) };
+    let answer = match page {
         // With TLS 1.3, a server refuses the client's certificate after the handshake.
         Err(why) if is_tls => of_tls(&why),
         Ok((0, _)) if is_tls => of_tls(closed),
@@ -225,16 +236,31 @@ pub(crate) fn find_damage(settings: &Settings, urls: &[String]) -> Vec<bool> {
 }
 
 /// Dials only once, so that the error is quick and names its cause.
-pub(crate) async fn status(settings: &Settings, url: &str) -> Result<StatusResponse, String> {
+async fn dial(settings: &Settings, url: &str) -> Result<Client, String> {
     let quiet = Settings { command_timeout: LIMIT, report: |_| {}, ..settings.clone() };
     connect(&quiet, url).await?;
-    let client = Client::new(&quiet, vec![url.to_owned()], Log::Command)?;
+    Client::new(&quiet, vec![url.to_owned()], Log::Command)
+}
+
+/// `None` unless a member of this cluster answers.
+pub(crate) async fn replicas(settings: &Settings, url: &str, cluster_id: u64) -> Option<Replicas> {
+    let client = dial(settings, url).await.ok()?;
+    let (list, replicas) = replicas::list(&client, client.deadline()).await.ok()?;
+    (list.header?.cluster_id == cluster_id).then_some(replicas)
+}
+
+pub(crate) async fn status(settings: &Settings, url: &str) -> Result<StatusResponse, String> {
+    let client = dial(settings, url).await?;
     let send = async |channel, request| maintenance(channel).status(request).await;
     client.call(client.deadline(), Retry::Yes, StatusRequest {}, send).await
 }
 
 pub(crate) async fn request(settings: &Settings, url: &str, method: &str, path: &str) -> Result<(u16, String), String> {
-    timeout(LIMIT, settings.page(url, method, path)).await.map_err(|_| LATE)?
+    timeout(LIMIT, settings.page(url, method, path)).await.map_err(|_| late(LIMIT))?
+}
+
+fn late(limit: Duration) -> String {
+    format!("no answer within {} s", limit.as_secs_f32())
 }
 
 /// Whether any of the members at `urls` is connected to the member `id` now.

@@ -1,16 +1,22 @@
 //! Asks every member that can be found, and makes sure that the quorum is lost.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use lockstep_core::member::remains;
 use lockstep_core::member::repair::with_doctor;
+use tokio::time::timeout;
 
 use super::probe::{self, Answer, Link, Member, Page};
 use super::refused;
 use crate::client::{Settings, block_on};
 use crate::progress::waiting;
 use crate::{Failure, code};
+
+/// A site of replicas exists to take over quickly. It waits this long for the others, which allows for one lost SYN,
+/// and meanwhile for the verification of its own files.
+const TAKEOVER_LIMIT: Duration = Duration::from_millis(1_500);
 
 /// A cluster without a quorum, each member of which has either told its log or shows no sign of life.
 pub(super) struct Survey {
@@ -22,6 +28,8 @@ pub(super) struct Survey {
     pub waiting: Vec<Waiter>,
     /// What was found in their place, if that is more than a refused connection.
     pub notes: Vec<String>,
+    /// All survivors are replicas, and their files have had the [`TAKEOVER_LIMIT`].
+    pub is_takeover: bool,
 }
 
 /// A member that runs, but has not booted.
@@ -42,15 +50,19 @@ struct Answers<'a> {
 }
 
 impl Survey {
-    /// `assumed_dead` names members whose answers count as silence.
-    pub(super) fn take(settings: &Settings, assumed_dead: &[String]) -> Result<Survey, Failure> {
+    /// `assumed_dead` names members whose answers count as silence. `is_thorough` rules out the [`TAKEOVER_LIMIT`].
+    pub(super) fn take(settings: &Settings, assumed_dead: &[String], is_thorough: bool) -> Result<Survey, Failure> {
         let mut answers = Answers { settings, all: Vec::new(), strangers: Vec::new() };
         answers.add(settings.endpoints.clone());
         let cluster_id = answers.cluster_id()?;
+        let may_take_over = !is_thorough && answers.pages().all(|page| page.is_replica() && !page.has_leader);
+        let unverified = if may_take_over { answers.add_for_takeover(&cluster_id) } else { Vec::new() };
         // A survivor with a newer log may know further members.
         while answers.add(answers.missing(&cluster_id).iter().flat_map(|one| one.client_urls.clone()).collect()) {}
         answers.check_quorum(&cluster_id)?;
-        let notes = answers.check_missing(&cluster_id, assumed_dead)?;
+        let mut notes = answers.check_missing(&cluster_id, assumed_dead)?;
+        let is_takeover = may_take_over && answers.survivors(&cluster_id).all(Page::is_replica);
+        notes.extend(unverified.into_iter().filter(|_| is_takeover));
         let silent = answers.missing(&cluster_id).iter().map(|member| member.name.clone()).collect();
         let (waiting, mut by_name) = (answers.waiting(&cluster_id, assumed_dead), BTreeMap::new());
         for (url, answer) in answers.all {
@@ -61,7 +73,7 @@ impl Survey {
                 by_name.entry((page.name().to_owned(), page.member_id.clone())).or_insert(page);
             }
         }
-        Ok(Survey { survivors: by_name.into_values().collect(), silent, waiting, notes })
+        Ok(Survey { survivors: by_name.into_values().collect(), silent, waiting, notes, is_takeover })
     }
 
     /// Fails if a waiting member may have writes that the chosen log lacks. That log ends at `last`.
@@ -86,10 +98,33 @@ impl Survey {
 
 impl Answers<'_> {
     /// Returns whether any of the URLs was new.
-    fn add(&mut self, mut urls: Vec<String>) -> bool {
+    fn add(&mut self, urls: Vec<String>) -> bool {
+        block_on(waiting("asking the members", self.ask(urls, probe::LIMIT)))
+    }
+
+    /// Asks the missing members, while the replicas verify their files. Returns a note for each that has not finished.
+    fn add_for_takeover(&mut self, cluster_id: &str) -> Vec<String> {
+        let (settings, missing) = (self.settings, self.missing(cluster_id));
+        let further = missing.iter().filter(|one| one.is_replica).flat_map(|one| &one.client_urls);
+        let replicas = Vec::from_iter(self.pages().map(|page| &page.url).chain(further).cloned());
+        let urls = missing.iter().flat_map(|one| one.client_urls.clone()).collect();
+        let verifying =
+            join_all(replicas.iter().map(async |url| timeout(TAKEOVER_LIMIT, probe::verify(settings, url)).await));
+        let (_, results) = block_on(waiting("asking the members", join(self.ask(urls, TAKEOVER_LIMIT), verifying)));
+        let mut notes = Vec::new();
+        for (url, result) in replicas.iter().zip(results) {
+            let Some((_, Answer::Page(page))) = self.all.iter_mut().find(|(asked, _)| asked == url) else { continue };
+            match result {
+                Ok(Ok(verified)) => page.is_corrupt |= verified["is_corrupt"] == true,
+                _ => notes.push(format!("{} has not verified all its files; --dry-run waits for that", page.name())),
+            }
+        }
+        notes
+    }
+
+    async fn ask(&mut self, mut urls: Vec<String>, limit: Duration) -> bool {
         urls.retain(|url| self.all.iter().all(|(asked, _)| !self.is_same(asked, url)));
-        let asking = join_all(urls.iter().map(|url| probe::ask(self.settings, url)));
-        let answers = block_on(waiting("asking the members", asking));
+        let answers = join_all(urls.iter().map(|url| probe::ask_within(self.settings, url, limit))).await;
         for (url, answer) in urls.iter().zip(answers) {
             if matches!(&answer, Answer::Page(page) if self.is_stranger(page)) {
                 self.strangers.push(url.clone());
