@@ -11,6 +11,7 @@ use lockstep_proto::etcdserverpb::{Member, StatusResponse};
 
 use crate::client::{Client, Settings, block_on};
 use crate::commands::recover::probe::{self, Answer, Link, Page, hex};
+use crate::commands::replicas::Replicas;
 use crate::commands::snapshot::failed;
 use crate::progress::waiting;
 use crate::{Failure, say_error};
@@ -46,6 +47,25 @@ impl<'a> Cluster<'a> {
 
     pub(super) fn member(&self, id: u64) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
+    }
+
+    /// Asks all members, because an endpoint may be a proxy, an etcd or an earlier release.
+    pub(super) fn replicas(&self) -> Result<Replicas, Failure> {
+        let learners = self.members.iter().filter(|member| member.is_learner && !member.name.is_empty());
+        let mut ids = Vec::from_iter(learners.map(|learner| learner.id));
+        if ids.is_empty() {
+            return Ok(Replicas::default());
+        }
+        let endpoints = &self.settings.endpoints;
+        let urls = endpoints.iter().chain(self.members.iter().flat_map(|member| &member.client_ur_ls));
+        let asking = join_all(urls.map(|url| probe::replicas(self.settings, url, self.id)));
+        let answers = block_on(waiting("asking for the replicas", asking));
+        let of_endpoints = || answers[..endpoints.len()].iter().flatten();
+        if of_endpoints().next().is_none() {
+            return Err(failed("no endpoint has told in time which learners are replicas: run the command again"));
+        }
+        ids.retain(|id| answers.iter().flatten().any(|told| told.ids.contains(id)));
+        Ok(Replicas { ids, are_exempt: of_endpoints().all(|told| told.are_exempt) })
     }
 
     pub(super) fn liveness(&self, member: &Member) -> Liveness {
@@ -107,8 +127,10 @@ impl<'a> Cluster<'a> {
         // The change may go to any endpoint, and a process that waits on an empty disk is the new member.
         let limits = self.pages(&self.settings.endpoints).map(|page| page.max_learners.unwrap_or(DEFAULT_MAX_LEARNERS));
         let is_new = |page: &Page| urls == old.peer_ur_ls && page.waiting.as_ref().is_some_and(|it| it.kind == "empty");
+        let replicas = self.replicas()?;
+        let is_exempt = |id| replicas.are_exempt && replicas.ids.contains(id);
         let addition = Addition {
-            learners: others.iter().filter(|other| other.is_learner).count() as u64,
+            learners: others.iter().filter(|other| other.is_learner && !is_exempt(&other.id)).count() as u64,
             max_learners: limits.min().unwrap_or(DEFAULT_MAX_LEARNERS),
             store_bytes,
             free_bytes: self.pages(&old.client_ur_ls).find(is_new).and_then(|page| page.disk_free_bytes),

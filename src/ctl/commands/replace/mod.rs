@@ -40,7 +40,7 @@ pub(crate) const COMMAND: Command = Command {
     long: "Removes the member, adds a learner, prints the settings to start it with, and promotes it when it has
 caught up. Refuses if the member still answers, or if the whole change could not finish. If it is interrupted, run it
 again with the same name. A learner that runs is promoted. A dead learner is replaced by a learner: to go on with that
-after an interruption, add --keep-learner.
+after an interruption, add --keep-learner. A replica is replaced by a replica, and is never promoted.
 ",
     ..leaf("replace", "<name or ID> [options]", "Replaces a dead member with a new one", Action::Run(run))
 };
@@ -55,6 +55,8 @@ struct Successor {
     /// The learner was chosen only for having no name yet, so it may be somebody else's.
     is_guessed: bool,
     gets_vote: bool,
+    /// This run has removed a voter.
+    follows_voter: bool,
 }
 
 fn run(context: &mut Context) -> Result<(), Failure> {
@@ -86,7 +88,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
             liveness => {
                 let urls = given.unwrap_or_else(|| old.peer_ur_ls.clone());
                 cluster.check(old, liveness, &name, &urls)?;
-                begin(&client, flags, old, name, &urls)?
+                begin(&client, flags, old, cluster.replicas()?.ids.contains(&old.id), name, &urls)?
             }
         },
         None => {
@@ -123,7 +125,7 @@ fn resume(
     name: String,
     is_guessed: bool,
 ) -> Result<Option<Successor>, Failure> {
-    let gets_vote = !flags.bool("keep-learner");
+    let gets_vote = !flags.bool("keep-learner") && !cluster.replicas()?.ids.contains(&learner.id);
     if flags.bool("dry-run") {
         emit(format!("Plan: {} the learner {name}.\n", if gets_vote { "promote" } else { "wait for" }).as_bytes());
         return Ok(None);
@@ -135,7 +137,7 @@ fn resume(
     if learner.name.is_empty() {
         show_settings("If the new member has not been started yet, its settings are:", cluster, learner, &name);
     }
-    Ok(Some(Successor { id: learner.id, name, is_guessed, gets_vote }))
+    Ok(Some(Successor { id: learner.id, name, is_guessed, gets_vote, follows_voter: false }))
 }
 
 /// `None` with `--dry-run`.
@@ -143,6 +145,7 @@ fn begin(
     client: &Client,
     flags: &Flags,
     old: &Member,
+    is_replica: bool,
     name: String,
     urls: &[String],
 ) -> Result<Option<Successor>, Failure> {
@@ -152,7 +155,8 @@ fn begin(
     let is_learner = old.is_learner && !old.name.is_empty();
     if is_learner {
         let again = "If you run this command again, add --keep-learner";
-        emit(format!("{} is a learner, so the new member stays one. {again}.\n", shown(old)).as_bytes());
+        let role = if is_replica { "replica" } else { "learner" };
+        emit(format!("{} is a {role}, so the new member stays one. {again}.\n", shown(old)).as_bytes());
     }
     let gets_vote = !is_learner && !flags.bool("keep-learner");
     if !confirm(flags, "Carry it out?")? {
@@ -178,10 +182,19 @@ fn begin(
     let now = Cluster::read(client)?;
     // The server may have spelled the URLs in another way.
     let new = now.members.iter().filter(|member| member.is_learner || has_peer_urls(member, urls));
-    let new = new.max_by_key(|member| has_peer_urls(member, urls));
+    let new = new.max_by_key(|member| (has_peer_urls(member, urls), member.name.is_empty()));
     let new = new.ok_or_else(|| failed(format!("{name} has been removed from the cluster")))?;
     show_settings("Start the new member on an empty data directory, with:", &now, new, &name);
-    Ok(Some(Successor { id: new.id, name, is_guessed: !has_peer_urls(new, urls), gets_vote }))
+    if is_replica {
+        emit(b"ETCD_REPLICA=\"true\"\n");
+    }
+    Ok(Some(Successor {
+        id: new.id,
+        name,
+        is_guessed: !has_peer_urls(new, urls),
+        gets_vote,
+        follows_voter: !old.is_learner,
+    }))
 }
 
 fn show_settings(heading: &str, cluster: &Cluster, new: &Member, name: &str) {
@@ -191,18 +204,29 @@ fn show_settings(heading: &str, cluster: &Cluster, new: &Member, name: &str) {
 
 /// Waits until the learner has caught up, and promotes it.
 fn finish(client: &Client, successor: &Successor, limit: Duration) -> Result<(), Failure> {
-    let Successor { id, ref name, is_guessed, gets_vote } = *successor;
+    let Successor { id, ref name, is_guessed, gets_vote, follows_voter } = *successor;
     let (started, mut stages) = (Instant::now(), Stages::default());
     let quiet = Client::open_with(&Settings { report: |_| {}, ..client.settings.clone() })?;
     let (mut commit_index, mut was_unstarted) = (None, false);
+    // A member publishes its role together with its name.
+    let is_replica = |cluster: &Cluster| -> Result<bool, Failure> {
+        Ok(cluster.member(id).is_some_and(|new| !new.name.is_empty()) && cluster.replicas()?.ids.contains(&id))
+    };
     loop {
-        let (doing, why) = match Cluster::read(&quiet) {
+        let (doing, why) = match Cluster::read(&quiet).and_then(|cluster| Ok((is_replica(&cluster)?, cluster))) {
             Err(failure) => ("to catch up", failure.message),
-            Ok(cluster) => match cluster.member(id) {
+            Ok((is_replica, cluster)) => match cluster.member(id) {
                 None => return Err(failed(format!("{name} has been removed from the cluster"))),
                 Some(new) if new.name.is_empty() => {
                     was_unstarted = true;
                     ("to start", None)
+                }
+                Some(new) if is_replica && gets_vote && (follows_voter || new.name != *name) => {
+                    return Err(failed(format!(
+                        "{} has started as a replica, and gets no vote. If it is to be a voter, restart it without \
+                         --replica, and run `member replace {id:x}`",
+                        new.name
+                    )));
                 }
                 Some(new) if is_guessed && new.name != *name => {
                     return Err(failed(format!(
@@ -214,12 +238,12 @@ fn finish(client: &Client, successor: &Successor, limit: Duration) -> Result<(),
                     let index = *commit_index.get_or_insert_with(|| cluster.commit_index());
                     let obstacle = match cluster.check_learner(new, index, was_unstarted) {
                         // A server with `--auto-promote-learners` may have been quicker.
-                        Ok(()) if gets_vote && new.is_learner => promote(&quiet, id)?,
+                        Ok(()) if gets_vote && new.is_learner && !is_replica => promote(&quiet, id)?,
                         checked => checked.err(),
                     };
                     if obstacle.is_none() {
                         drop(stages);
-                        report(&cluster, new, successor);
+                        report(&cluster, new, successor, is_replica);
                         return Ok(());
                     }
                     ("to catch up", obstacle)
@@ -274,7 +298,10 @@ fn promote(client: &Client, id: u64) -> Result<Option<String>, Failure> {
     }
 }
 
-fn report(cluster: &Cluster, new: &Member, Successor { name, gets_vote, .. }: &Successor) {
+fn report(cluster: &Cluster, new: &Member, Successor { name, gets_vote, .. }: &Successor, is_replica: bool) {
+    if is_replica {
+        return emit(format!("{name} has caught up, and is a replica.\n").as_bytes());
+    }
     let role = if *gets_vote || !new.is_learner { "voter" } else { "learner" };
     emit(format!("{name} has caught up, and is a {role}.\n").as_bytes());
     if cluster.lacks_archive(new) {

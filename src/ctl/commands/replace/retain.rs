@@ -13,13 +13,20 @@ use crate::client::{Client, Settings};
 use crate::commands::confirm::{DRY_RUN, YES, confirm};
 use crate::commands::recover::probe::find_damage;
 use crate::commands::snapshot::failed;
+use crate::flags::{Kind, flag};
 use crate::tree::Command;
 use crate::{Action, Context, Failure, code, emit, leaf, say_error};
 
 pub(crate) const COMMAND: Command = Command {
-    flags: &[DRY_RUN, YES],
+    flags: &[
+        flag("replica-domain", Kind::Text, "", "also remove the replicas whose peer URLs are in this DNS domain"),
+        flag("keep-replicas", Kind::List, "", "peer URLs of replicas that stay, and need not have started or joined"),
+        DRY_RUN,
+        YES,
+    ],
     long: "Removes the other members one at a time, and the leader last. Refuses unless a majority of the voters that
 stay are sound, and each URL is that of a member. If there is nothing to remove, it succeeds in any case.
+Replicas stay, once they have started for the first time.
 ",
     ..leaf("retain", "<peer URL>... [options]", "Removes all members without one of these URLs", Action::Run(run))
 };
@@ -34,14 +41,21 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     }
     let client = Client::open(context).map_err(no_quorum)?;
     let cluster = Cluster::read(&client).map_err(no_quorum)?;
-    let stays = |member: &&Member| member.peer_ur_ls.iter().any(|url| urls.contains(&url.as_str()));
+    let (domain, wanted) = (context.flags.text("replica-domain"), context.flags.list("keep-replicas"));
+    let replicas = cluster.replicas()?.ids;
+    let stays = |member: &&Member| {
+        member.peer_ur_ls.iter().any(|url| urls.contains(&url.as_str()) || wanted.contains(url))
+            || replicas.contains(&member.id) && !member.peer_ur_ls.iter().any(|url| is_in_domain(url, &domain))
+    };
     let (kept, mut surplus): (Vec<&Member>, Vec<&Member>) = cluster.members.iter().partition(stays);
     if surplus.is_empty() {
-        emit(b"There is no other member.\n");
+        emit(if replicas.is_empty() { b"There is no other member.\n" } else { b"There is no member to remove.\n" });
         return Ok(());
     }
     // A misspelled URL would have its member removed.
-    if let Some(url) = urls.iter().find(|url| !kept.iter().any(|it| it.peer_ur_ls.iter().any(|own| own == *url))) {
+    if let Some(url) = urls.iter().find(|url| !kept.iter().any(|it| it.peer_ur_ls.iter().any(|own| own == *url)))
+        && surplus.iter().any(|member| !replicas.contains(&member.id))
+    {
         return Err(failed(format!("no member has the peer URL {url}: see `member list`")));
     }
     let voters = Vec::from_iter(kept.into_iter().filter(|member| !member.is_learner));
@@ -75,4 +89,8 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         emit(format!("Removed {}.\n", shown(member)).as_bytes());
     }
     Ok(())
+}
+
+fn is_in_domain(url: &str, domain: &str) -> bool {
+    !domain.is_empty() && url.rsplit_once(':').is_some_and(|(host, _)| host.ends_with(&format!(".{domain}")))
 }
