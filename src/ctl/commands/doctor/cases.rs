@@ -49,6 +49,17 @@ impl Answers {
         self.pages[at] = page;
     }
 
+    /// Leaves `a` as the only voter.
+    fn make_replicas(&mut self) {
+        for at in 1..3 {
+            self.pages[at]["replica"] = json!(true);
+            for listed in self.pages.iter_mut().map(|page| &mut page["members"][at]) {
+                (listed["role"], listed["is_replica"], listed["lag_entries"]) =
+                    (json!("learner"), json!(true), json!(0));
+            }
+        }
+    }
+
     fn set_all(&mut self, field: &str, value: Value) {
         self.pages.iter_mut().filter(|page| !page.is_null()).for_each(|page| page[field] = value.clone());
     }
@@ -106,6 +117,12 @@ const CLUSTERS: &[Case<Answers>] = &[
     (|c| c.data.different = vec![("http://b".into(), "x".into())], "critical damage b", "Lost: Whatever only b has"),
     (|c| c.data.obstacle = Some("late".into()), "warning access", "not examined: hashes (late)"),
     (|c| c.pages[0]["members"][2]["role"] = json!("learner"), "warning quorum c", "member replace --yes c"),
+    (|c| { c.make_replicas(); c.set_all("auto_rejoin", json!(true)); c.set_all("max_learners", json!(1)) }, "info replicas b, info replicas c", "0 log entries behind"),
+    (|c| { c.make_replicas(); c.pages[0]["members"][2]["is_replica"] = json!(false) }, "info replicas b, info replicas c", "no problems"),
+    (|c| { c.make_replicas(); c.kill(2) }, "warning replicas c, info replicas b", "--replica=true\n\nThen examine"),
+    (|c| { c.make_replicas(); c.pages[2]["leader_id"] = Value::Null }, "warning replicas c, info replicas b, info replicas c", "lag is not known"),
+    (|c| { c.make_replicas(); c.isolate(2, json!({ "history": "1-1-5", "history_began": "recovered", "leader_id": "c", "members": [{ "id": "c" }], "revision": 6 })) }, "critical history, warning quorum, warning replicas c", "history of c (recovered, revision 6, has a quorum) goes on"),
+    (|c| c.pages[1]["replica"] = json!(true), "warning replicas b", "still has --replica"),
     (|c| c.pages[1]["disk_free_bytes"] = json!(0), "critical space b", "0 B free"),
     (|c| c.pages[1]["log_damage"] = json!("x"), "critical damage b", "mv /b/member /b/aside-19700112T134640Z"),
     (|c| c.pages[1]["log_verified_age_ms"] = json!(9_000), "", "not examined: b: log"),

@@ -111,7 +111,7 @@ impl Judge<'_> {
             let finding = found.add(Warning, "repairs", "", &format!("A damaged member would not be repaired: {why}."));
             finding.advise("Require certificates on the peer ports, or turn --auto-repair and --auto-rejoin off");
         }
-        let learners = self.view.listed().len() - self.view.voters().count();
+        let learners = self.view.listed().iter().filter(|listed| self.view.takes_learner_place(listed)).count();
         let limit = statuses().filter(|status| status.auto_rejoin).filter_map(|status| status.max_learners).max();
         if limit.is_some_and(|limit| learners >= limit) && self.view.due_learners().next().is_none() {
             let text = "A voter could not replace itself, because --max-learners is reached.";
@@ -169,7 +169,8 @@ impl Judge<'_> {
                 None if peer.is_reachable == Some(false) => format!("It does not reach {}, which runs.", peer.name()),
                 None => continue,
             };
-            let finding = found.add(Warning, "quorum", member.name(), &text);
+            let finding =
+                found.add(Warning, self.view.area(&[&peer.id, &member.status.member_id]), member.name(), &text);
             finding.cure("Check the peer URLs in both directions, and their certificates", self.ctl("member list"));
         }
     }

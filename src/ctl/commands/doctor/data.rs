@@ -39,7 +39,8 @@ pub(super) async fn examine(settings: &Settings, view: &View<'_>) -> Data {
         return data;
     };
     let members = Vec::from_iter(view.running().filter(|member| member.status.leader_id.is_some()));
-    let reads = join_all(members.iter().map(|member| read(&client, member, !view.votes(member)))).await;
+    let is_learner = |member: &Member| !view.votes(member) && !member.is_replica();
+    let reads = join_all(members.iter().map(|member| read(&client, member, is_learner(member)))).await;
     let mut voters = Vec::new();
     for (member, read) in members.into_iter().zip(reads) {
         match read {

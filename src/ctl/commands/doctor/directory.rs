@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use lockstep_core::member::membership::replica;
 use lockstep_host::golang::human_bytes;
 
 use super::facts::{Listed, Member, Status, Waiting};
@@ -28,6 +29,7 @@ pub(super) fn member(facts: &Directory, name: String, peer_urls: Vec<String>) ->
         client_urls: member.client_urls,
         peer_urls: member.peer_urls,
         is_learner: member.is_learner,
+        is_replica: replica::is_replica(&remains.membership, member.id),
         ..Listed::default()
     }));
     if members.is_empty() && remains.member_id != 0 {

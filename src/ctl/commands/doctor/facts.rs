@@ -94,6 +94,7 @@ pub(super) struct Status {
     pub max_learners: Option<usize>,
     pub auto_repair: bool,
     pub auto_rejoin: bool,
+    pub replica: bool,
     pub repairs_refused: Option<String>,
     pub name: String,
     pub peer_urls: Vec<String>,
@@ -134,6 +135,8 @@ pub(super) struct Listed {
     pub client_urls: Vec<String>,
     pub peer_urls: Vec<String>,
     pub is_learner: bool,
+    /// An etcd and an earlier release do not know: ask the view.
+    pub is_replica: bool,
     pub is_reachable: Option<bool>,
     pub reachable_ms: Option<u64>,
     pub relayed_by: Option<String>,
@@ -179,6 +182,11 @@ impl Member {
 
     pub(super) fn own(&self) -> Option<&Listed> {
         self.status.members.iter().find(|listed| listed.id == self.status.member_id)
+    }
+
+    /// As far as it knows itself.
+    pub(super) fn is_replica(&self) -> bool {
+        self.own().map_or(self.status.replica, |own| own.is_replica)
     }
 
     /// The members in its flags, without IDs.

@@ -44,7 +44,9 @@ fn keeping(view: &View, shell: &Shell, now_s: u64, instead: Option<(String, Next
         return Some(restart);
     }
     let unsound = view.all().filter(|member| !view.is_sound(member));
-    let patient = unsound.min_by_key(|member| (!member.is_stopped, member.status.leader_id.is_some(), member.leads()));
+    let patient = unsound.min_by_key(|member| {
+        (!member.is_stopped, member.is_replica(), member.status.leader_id.is_some(), member.leads())
+    });
     if let Some(stopped) = view.all().find(|member| member.is_stopped && member.is_intact())
         && (view.is_sound(stopped) || !view.serves())
     {
@@ -141,7 +143,12 @@ impl Planner<'_> {
         if let Some(learner) = view.due_learners().find(is_ready) {
             return Some(self.promote(learner));
         }
-        let silent = self.silent();
+        // Silent replicas delay no step for the voters.
+        let (replicas, mut silent): (Vec<_>, Vec<_>) =
+            self.silent().into_iter().partition(|it| view.is_replica(&it.id));
+        if silent.is_empty() && patient.is_none() && !view.is_too_small() {
+            silent = replicas;
+        }
         match (patient, silent.first()) {
             (Some(patient), first) if first.is_none() || !patient.runs() => Some(self.replace(patient)),
             (_, Some(first)) => Some(self.start(&silent).or(When::Lost, &if_lost(&silent[..1]), self.give_up(first))),

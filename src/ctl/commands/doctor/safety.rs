@@ -18,6 +18,7 @@ pub(super) fn judge(view: &View, shell: &Shell, found: &mut Findings) {
     absent(view, shell, found);
     unlisted_strangers(view, found);
     voters(view, found);
+    replicas(view, found);
     for member in view.running().filter(|member| member.status.force_new_cluster && view.listed().len() > 1) {
         let (name, flags) = (member.name(), ["--force-new-cluster=false", "--force-new-cluster-bump-amount=0"]);
         let text = "It was started with --force-new-cluster. A restart with that flag can remove all other members.";
@@ -67,7 +68,9 @@ fn quorum(view: &View, shell: &Shell, found: &mut Findings) {
             None if member.status.leader_id.is_none() => "It has no leader, although others have.".to_owned(),
             None => continue,
         };
-        let finding = found.plan(Critical, "quorum", member.name(), &text);
+        let id = &member.status.member_id;
+        let severity = if view.is_replica(id) { Warning } else { Critical };
+        let finding = found.plan(severity, view.area(&[id]), member.name(), &text);
         let list = shell.at(&view.best.endpoint, "member list");
         finding.cure("If that lasts, check that it reaches the peer URLs of the others", list);
         found.skip(member.name(), "its data", "it serves no read");
@@ -128,7 +131,8 @@ fn absent(view: &View, shell: &Shell, found: &mut Findings) {
         }
         let is_last_spare = view.serves() && listed.votes() && view.running_voters() <= view.needed();
         let risk = if is_last_spare { " If one more voter fails, writes stop." } else { "" };
-        let finding = found.plan(Warning, "quorum", name, &format!("It does not answer at {url}: {why}.{risk}"));
+        let text = format!("It does not answer at {url}: {why}.{risk}");
+        let finding = found.plan(Warning, view.area(&[&listed.id]), name, &text);
         if view.serves() {
             let replace = shell.at(&view.best.endpoint, &format!("member replace {}", quoted(&listed.id)));
             finding.advise("Start it").cure("If it is lost for good", replace);
@@ -141,7 +145,7 @@ fn unlisted_strangers(view: &View, found: &mut Findings) {
     let known = Vec::from_iter(view.all().map(|it| &it.status.member_id).chain(view.listed().iter().map(|it| &it.id)));
     let mut ids = view.running().flat_map(|member| &member.status.strangers).map(|stranger| &stranger.member_id);
     let Some(id) = ids.find(|id| !known.contains(id)) else { return };
-    let severity = if view.kept.began() == "empty" && view.listed().len() < 3 { Warning } else { Info };
+    let severity = if view.kept.began() == "empty" && view.size() < 3 { Warning } else { Info };
     let finding = found.add(severity, "history", id, "It is no member, has another history, and calls this cluster.");
     finding.advise("Repeat this with its client URL in --endpoints, too: it may have data that the cluster lacks");
 }
@@ -152,7 +156,7 @@ fn voters(view: &View, found: &mut Findings) {
         0 => "no failure".to_owned(),
         failures => format!("the failure of {failures}"),
     };
-    for learner in view.listed().iter().filter(|listed| !listed.votes() && view.member(&listed.id).is_some()) {
+    for learner in view.learners().filter(|listed| view.member(&listed.id).is_some()) {
         let text = format!("It is a learner, and has no vote. Voters: {voters}; the cluster survives {survives}.");
         match view.due_learners().any(|due| due.id == learner.id) {
             true => found.plan(Warning, "quorum", learner.name(), &text),
@@ -170,8 +174,26 @@ fn voters(view: &View, found: &mut Findings) {
     }
     if view.is_too_small() {
         found.plan(Warning, "quorum", "", &text);
-    } else if voters > 2 && voters.is_multiple_of(2) && voters == view.listed().len() {
+    } else if voters > 2 && voters.is_multiple_of(2) && voters == view.size() {
         found.add(Info, "quorum", "", &text).advise("With one more voter, it survives one more failure");
+    }
+}
+
+fn replicas(view: &View, found: &mut Findings) {
+    for member in view.running() {
+        let (name, status) = (member.name(), &member.status);
+        if status.replica && view.votes(member) {
+            let text = "It is a voter, and still has --replica. If it has to rejoin, it returns without its vote.";
+            found.add(Warning, "replicas", name, text).advise("Remove the flag from its configuration, and restart it");
+        } else if view.is_replica(&status.member_id) {
+            let lag = view.entry_of(member).into_iter().chain(member.own()).filter_map(|it| it.lag_entries).max();
+            let text = match lag.filter(|lag| *lag > 0 || status.leader_id.is_some()) {
+                Some(lag) => format!("It is a replica, {lag} log entries behind."),
+                None => "It is a replica, and its lag is not known.".to_owned(),
+            };
+            found.add(Info, "replicas", name, &text).advise("It needs no vote");
+            found.skip(name, "its hash", "a replica compares that itself, with --corrupt-check-time");
+        }
     }
 }
 

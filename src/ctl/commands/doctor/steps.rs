@@ -58,7 +58,11 @@ impl Steps<'_> {
         let urls =
             entry.map(|entry| &entry.peer_urls[..]).filter(|urls| !urls.is_empty()).unwrap_or(patient.peer_urls());
         let others = Vec::from_iter(view.listed().iter().filter(|it| entry.is_none_or(|entry| entry.id != it.id)));
-        let are_others_sound = view.sound_voters().count() == others.len() && others.len() >= view.needed();
+        let peers = others.iter().filter(|other| !other.is_replica || view.takes_learner_place(other)).count();
+        let are_others_sound = view.sound_voters().count() == peers && peers >= view.needed();
+        // An entry without a name has not told its role.
+        let is_replica =
+            entry.filter(|it| !it.name.is_empty()).map_or(patient.is_replica(), |it| view.is_replica(&it.id));
         let mut steps = Vec::new();
         let wanted = wanted_bytes(self.helper().store_bytes());
         if let Some(free) = patient.status.disk_free_bytes.filter(|free| *free < wanted) {
@@ -83,7 +87,7 @@ impl Steps<'_> {
                 steps.extend(self.settle());
                 steps.extend(entry.map(|entry| self.remove(entry)));
                 steps.extend(stop(patient));
-                let role = if self.has_place_for_learner(&others) { "--learner " } else { "" };
+                let role = if is_replica || self.has_place_for_learner(&others) { "--learner " } else { "" };
                 let list = if urls.is_empty() { "URL".to_owned() } else { quoted(urls.join(",")) };
                 let add = self.ctl(&format!("member add {role}--peer-urls={list} {}", argument(name)));
                 let kind = if urls.is_empty() { Kind::Manual } else { Kind::Run };
@@ -92,16 +96,17 @@ impl Steps<'_> {
         }
         steps.extend(Dirs::of(patient, self.now_s).put_aside());
         let members = others.iter().map(|other| pairs(other.name(), &other.peer_urls)).chain([pairs(name, urls)]);
-        let flags = [
+        let mut flags = vec![
             "--initial-cluster-state=existing".to_owned(),
             format!("--initial-cluster={}", Vec::from_iter(members).join(",")),
         ];
+        flags.extend((is_replica || patient.status.replica).then(|| format!("--replica={is_replica}")));
         steps.push(match urls.is_empty() || others.iter().any(|other| other.peer_urls.is_empty()) {
             true => Step::start(name, Vec::new()).noting("It needs the settings that were printed"),
-            false => Step::start(name, flags.into()),
+            false => Step::start(name, flags),
         });
         // Another run of `doctor` decides about the vote of a former learner.
-        if entry.is_none_or(Listed::votes) && self.has_place_for_learner(&others) {
+        if !is_replica && entry.is_none_or(Listed::votes) && self.has_place_for_learner(&others) {
             steps.push(self.promote(name));
         }
         steps
@@ -231,7 +236,8 @@ impl Steps<'_> {
     }
 
     fn has_place_for_learner(&self, others: &[&Listed]) -> bool {
-        others.iter().filter(|other| !other.votes()).count() < self.helper().status.max_learners.unwrap_or(1)
+        others.iter().filter(|other| self.view.takes_learner_place(other)).count()
+            < self.helper().status.max_learners.unwrap_or(1)
     }
 
     fn settle(&self) -> Option<Step> {

@@ -77,11 +77,24 @@ impl<'a> Side<'a> {
         // The store of a member that has not booted may be far behind its log, or unreadable.
         let has_more = |it: &&Member| it.reach() > self.revision() || !it.runs() && it.last().1 > self.best().last().1;
         let can_serve = other.serves() || other.best().status.members.len() == 1;
-        let is_outvoted = can_serve && other.0.len() < self.0.len();
+        let is_outvoted = can_serve && other.size() < self.size();
         (self.began() == "empty" || other.best().waits_as("diverged"))
             && has_served
             && other.0.iter().any(has_more)
             && !is_outvoted
+    }
+
+    /// Whether an operator has made this cluster of a replica of `other`.
+    fn has_taken_over_from(&self, other: &Side) -> bool {
+        let mut replicas = other.0.iter().flat_map(|member| &member.status.members).filter(|it| it.is_replica);
+        self.serves()
+            && self.best().history().succeeds(other.best().history())
+            && replicas.any(|replica| self.0.iter().any(|member| member.status.member_id == replica.id))
+    }
+
+    /// Without its replicas.
+    fn size(&self) -> usize {
+        self.0.iter().filter(|member| !member.is_replica()).count()
     }
 
     fn is_related_to(&self, other: &Side) -> bool {
@@ -126,7 +139,8 @@ impl<'a> View<'a> {
         rivals.push(first);
         let rank = |side: &Side| {
             let is_usurper = rivals.iter().any(|other| !std::ptr::eq(side, other) && side.is_usurper_of(other));
-            (is_preferred(side), !is_usurper, side.serves(), side.0.len(), side.revision())
+            let has_taken_over = rivals.iter().any(|other| side.has_taken_over_from(other));
+            (is_preferred(side), has_taken_over, !is_usurper, side.serves(), side.size(), side.revision())
         };
         let kept = (0..rivals.len()).max_by_key(|at| rank(&rivals[*at]))?;
         let mut kept = rivals.remove(kept);
@@ -202,6 +216,31 @@ impl<'a> View<'a> {
         self.voters().any(|listed| listed.id == member.status.member_id)
     }
 
+    pub(super) fn is_replica(&self, id: &str) -> bool {
+        let mut known = self.kept.0.iter().flat_map(|member| &member.status.members);
+        known.any(|seen| seen.id == id && seen.is_replica) && self.voters().all(|voter| voter.id != id)
+    }
+
+    /// Without the replicas.
+    pub(super) fn learners(&self) -> impl Iterator<Item = &'a Listed> {
+        self.listed().iter().filter(|listed| !listed.votes() && !self.is_replica(&listed.id))
+    }
+
+    /// The voters, and the learners that may become voters.
+    pub(super) fn size(&self) -> usize {
+        self.voters().count() + self.learners().count()
+    }
+
+    /// Whether the entry counts against `--max-learners`.
+    pub(super) fn takes_learner_place(&self, listed: &Listed) -> bool {
+        !listed.votes() && (!listed.is_replica || self.running().any(Member::is_etcd))
+    }
+
+    /// The area of a finding about the presence of these members, or the links between them.
+    pub(super) fn area(&self, ids: &[&str]) -> &'static str {
+        if ids.iter().any(|id| self.is_replica(id)) { "replicas" } else { "quorum" }
+    }
+
     pub(super) fn running_voters(&self) -> usize {
         self.voters().filter(|listed| self.runs(listed)).count()
     }
@@ -231,9 +270,9 @@ impl<'a> View<'a> {
 
     /// The learners whose votes are missing. Beside an odd number of voters, at least three, one learner is a standby.
     pub(super) fn due_learners(&self) -> impl Iterator<Item = &'a Listed> {
-        let (voters, size) = (self.voters().count(), self.listed().len());
+        let (voters, size) = (self.voters().count(), self.size());
         let is_short = voters < 3 || size.saturating_sub(1) / 2 > (voters - 1) / 2;
-        self.listed().iter().filter(move |listed| is_short && !listed.votes())
+        self.learners().filter(move |_| is_short)
     }
 
     /// The names and peer URLs of those in `--initial-cluster` that are no members.
@@ -249,7 +288,7 @@ impl<'a> View<'a> {
             self.kept.began() == "recovered" || self.kept.began() == "restored" && self.former_members().len() > 1;
         // An etcd tells neither its history nor its flags.
         let is_remnant = is_remnant || self.best.is_etcd() && self.stray_endpoints().next().is_some();
-        self.listed().len() == 2 && self.voters().count() == 2 || self.listed().len() == 1 && is_remnant
+        self.size() == 2 && self.voters().count() == 2 || self.size() == 1 && is_remnant
     }
 
     /// The given endpoints that have not answered, and belong to no absent member; each with its error.
