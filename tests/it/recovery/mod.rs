@@ -11,5 +11,6 @@ pub mod repair;
 pub mod replace;
 pub mod salvage;
 pub mod snapshot;
+pub mod two_sites;
 pub mod undo;
 pub mod upkeep;

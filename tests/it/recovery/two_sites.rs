@@ -1,0 +1,163 @@
+//! The tools beside replicas, and a second site that takes over.
+
+use std::fs;
+
+use serde_json::Value;
+
+use super::one_command::at;
+use super::replace::add_learner;
+use crate::util::cluster::{Cluster, Member, STEADY};
+use crate::util::ctl::Ctl;
+use crate::util::http::http_get;
+use crate::util::load::{self, Load};
+use crate::util::metrics::Page;
+use crate::util::process::{Process, read_log};
+use crate::util::wait::eventually;
+
+/// The voters come first.
+fn sites(voters: usize, replicas: usize, flags: &[&str]) -> Cluster {
+    let flags = [flags, &["--strict-reconfig-check=false", "--unsafe-no-fsync"]].concat();
+    let mut cluster = Cluster::lockstep(voters, &flags);
+    (0..replicas).for_each(|_| _ = add_learner(&mut cluster, &[&flags[..], &["--replica"]].concat()));
+    (0..voters + replicas).for_each(|member| assert!(cluster.value(member, "a").is_some()));
+    cluster
+}
+
+fn page(cluster: &Cluster, member: usize, path: &str) -> String {
+    eventually(path, || http_get(&cluster.members[member].client_url(), path)).1
+}
+
+#[test]
+fn role_and_lag_are_shown_and_a_cut_off_replica_has_no_lag_of_zero() {
+    let mut cluster = sites(1, 2, &[]);
+    let (ctl, ids) = (at(&cluster, 0), [0, 1, 2].map(|member| format!("{:x}", cluster.member_id(member))));
+    let check = |cluster: &Cluster, asked: usize, replica: usize, lag: Option<f64>| {
+        eventually(&format!("m{asked} shows a lag of {lag:?} for m{replica}"), || {
+            let status: Value = serde_json::from_str(&page(cluster, asked, "/status.json")).expect("JSON");
+            let listed = status["members"].as_array()?.iter().find(|it| it["id"] == ids[replica])?;
+            let metrics = Page::of(&cluster.members[asked].client_url());
+            let metric = |name| metrics.samples.get(&format!("lockstep_member_{name}{{Remote=\"{}\"}}", ids[replica]));
+            assert!(listed["role"] == "learner" && listed["is_replica"] == true && metric("is_replica") == Some(&1.0));
+            let lacks_quota = [status["quota_bytes"].is_null(), metrics.value("etcd_server_quota_backend_bytes") < 0.0];
+            assert_eq!(lacks_quota, [asked > 0; 2]);
+            ([listed["lag_entries"].as_f64(), metric("lag_entries").copied()] == [lag; 2]).then_some(())
+        });
+    };
+    (0..2).for_each(|asked| check(&cluster, asked, 1, Some(0.0)));
+    assert_eq!(page(&cluster, 0, "/status").matches("<td>replica</td>").count(), 2);
+    for (line, says) in [("top --cluster --once", " replica "), ("doctor", "It is a replica, 0 log")] {
+        eventually(line, || ctl.run(line).stdout.matches(says).count() == 2);
+    }
+    ctl.ok("endpoint health --cluster");
+    cluster.members[2].kill();
+    check(&cluster, 0, 2, None);
+    ctl.ok("put b 1");
+    check(&cluster, 0, 2, Some(1.0));
+    cluster.members[0].kill();
+    check(&cluster, 1, 1, None);
+}
+
+#[test]
+fn replace_and_retain_leave_replicas_as_they_are() {
+    let mut cluster = sites(1, 2, &["--enable-status-page=false"]);
+    let (ctl, id) = (at(&cluster, 0), cluster.member_id(1));
+    ["user add root:secret", "user grant-role root root", "auth enable"].iter().for_each(|line| _ = ctl.ok(line));
+    let ctl = ctl.with("ETCDCTL_USER", "root:secret");
+    let retain = format!("member retain --yes {}", cluster.members[0].peer_url());
+    let check = |line: &str, says: &str, learners: usize| {
+        let (said, list) = (ctl.ok(line), ctl.ok("member list"));
+        assert!(said.contains(says), "{line}: {said}");
+        assert_eq!([", false", ", true"].map(|role| list.matches(role).count()), [1, learners], "{line}");
+    };
+    check("member replace m1 --yes", "is a replica", 2);
+    check("member replace gone --name m1 --yes", "is a replica", 2);
+    cluster.members[2].kill();
+    fs::remove_dir_all(&cluster.members[2].data_dir).expect("a data directory");
+    check(&retain, "no member to remove", 2);
+    check("member replace m2 --yes --wait 0", "ETCD_REPLICA=\"true\"", 2);
+    check(&format!("{retain} --keep-replicas {}", cluster.members[2].peer_url()), "no member to remove", 2);
+    // This run takes the learner without a name for the successor of a removed member.
+    let said = cluster.dir().join("guess.log");
+    let mut guess = Process::with_log(ctl.command("member replace 123456789abcdef0 --yes"), &said);
+    eventually("the guess", || read_log(&said).contains("ETCD_NAME"));
+    cluster.members[2].spawn();
+    assert!(!guess.wait_end().success() && read_log(&said).contains("m2 has started as a replica"));
+    check("member replace m2 --yes", "is a replica", 2);
+    cluster.members[1].kill();
+    ctl.ok(&format!("member update {id:x} --peer-urls unix://m1.site:1"));
+    check(&format!("{retain} --replica-domain ite"), "no member to remove", 2);
+    check(&format!("{retain} unix://future:1 --replica-domain site"), "Removed m1.", 1);
+}
+
+#[test]
+fn a_planned_move_loses_no_write() {
+    let (cluster, mut load) = (sites(1, 1, &["--heartbeat-interval=100", STEADY]), Load::new());
+    let (ctl, url) = (Ctl::of(&cluster), cluster.members[1].client_url());
+    let [old, new] = [0, 1].map(|member| cluster.member_id(member));
+    let client = load::client(vec![url], None);
+    load.watch(client.clone());
+    load.write("w", move || client.clone());
+    let retain = format!("member retain --yes {}", cluster.members[1].peer_url());
+    for line in [format!("member promote {new:x}"), retain] {
+        load.progress(10);
+        eventually(&line, || ctl.attempt(&line));
+    }
+    load.progress(10);
+    assert!(!at(&cluster, 1).ok("member list").contains(&format!("{old:x}")));
+    let (writes, keys) = (load.stop(), at(&cluster, 1).ok("get w/ --prefix --keys-only"));
+    assert!(writes.acknowledged.iter().all(|key| keys.lines().any(|line| line == key)));
+    assert!(at(&cluster, 1).run("doctor").stdout.contains("m1: It is a voter, and still has --replica"));
+}
+
+#[test]
+fn a_first_site_with_replicas_is_recovered_from_its_voter() {
+    let mut cluster = sites(2, 1, &[]);
+    cluster.members[1].kill();
+    let said = eventually("the recovery", || at(&cluster, 2).attempt("cluster recover --yes"));
+    assert!(said.contains("m0 is a cluster of its own") && said.contains("m2 stops"), "{said}");
+}
+
+#[test]
+fn a_first_site_that_returns_spoils_nothing_and_keeps_its_writes() {
+    let mut cluster = sites(3, 3, &["--auto-rejoin", "--rejoin-incarnation=1"]);
+    cluster.members[3..].iter_mut().for_each(Member::kill);
+    cluster.set(0, "unreplicated", "1");
+    (0..3).for_each(|voter| assert!(cluster.value(voter, "unreplicated").is_some()));
+    cluster.members[..3].iter().for_each(|voter| voter.signal(libc::SIGSTOP));
+    cluster.members[3..].iter_mut().for_each(Member::spawn);
+    (3..6).for_each(|replica| _ = page(&cluster, replica, "/lockstep/recovery"));
+    let said = eventually("the recovery", || at(&cluster, 3).attempt("cluster recover --yes"));
+    let new = (3..6).find(|new| said.contains(&format!("m{new} is a voter now"))).expect(&said);
+    let (ctl, left) = (at(&cluster, new), Vec::from_iter((3..6).filter(|other| *other != new)));
+    ctl.ok("put b 2");
+    let revision = ctl.revision();
+
+    // The first site has its quorum and the other replicas again, before it reaches the new cluster.
+    left.iter().for_each(|replica| assert!(cluster.members[*replica].wait_end().success()));
+    cluster.members[new].terminate();
+    cluster.members[..3].iter().for_each(|voter| voter.signal(libc::SIGCONT));
+    left.iter().for_each(|replica| cluster.members[*replica].restart());
+    cluster.set(left[0], "a", "of the first site");
+    cluster.members[new].restart();
+    let old = Vec::from_iter((0..3).chain(left));
+    old.iter().for_each(|member| assert!(cluster.members[*member].wait_end().success()));
+
+    // A supervisor wants the voters back.
+    for voter in &mut cluster.members[..3] {
+        voter.add_flags(&["--rejoin-incarnation=2"]);
+        voter.spawn();
+    }
+    for voter in &mut cluster.members[..3] {
+        let is_out = || voter.log().contains("waits for its peers") || voter.process().exit_status().is_some();
+        eventually("it is kept out", is_out);
+    }
+    assert_eq!((ctl.ok("get a z"), ctl.revision()), ("a\n1\nb\n2\n".to_owned(), revision));
+    assert_eq!(ctl.ok("member list").lines().count(), 1);
+    cluster.members.iter_mut().for_each(Member::kill);
+    let (peer, copy) = (cluster.members[0].peer_url(), cluster.dir().join("copy"));
+    let member = format!("--name m0 --initial-cluster m0={peer} --initial-advertise-peer-urls {peer}");
+    ctl.ok(&format!("snapshot restore m0.etcd --data-dir copy {member}"));
+    cluster.members[0].switch_to(cluster.kind, &copy);
+    cluster.members[0].restart();
+    assert!(cluster.value(0, "unreplicated").is_some());
+}
