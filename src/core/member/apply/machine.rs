@@ -23,7 +23,7 @@ use crate::member::auth::{Auth, Identity};
 use crate::member::error::EtcdError;
 use crate::member::lease::{Change as LeaseChange, Table};
 use crate::member::membership::generation::{Generation, Rules};
-use crate::member::membership::{Membership, replica};
+use crate::member::membership::{DEFAULT_MAX_LEARNERS, Membership, replica};
 use crate::member::portable;
 use crate::member::raft::SnapshotMeta;
 use crate::member::tenants::Tenants;
@@ -50,9 +50,9 @@ pub struct Applier {
     /// This member's own limit on the number of learners; see [`Membership::set_max_learners`].
     max_learners: Option<u64>,
     /// This member's own minimum TTL of a lease; see [`Applier::set_min_lease_ttl`].
+    min_lease_ttl_s: i64,
     /// This member's ID, if it runs with `--replica`.
     replica: Option<u64>,
-    min_lease_ttl_s: i64,
     portions: Portions,
     /// Answers to requests that exceeded the quota. They wait for the `NOSPACE` alarm, or for a compaction.
     out_of_space: Vec<Reply>,
@@ -437,8 +437,8 @@ impl Applier {
             let json = serde_json::json!({ "voters": voters, "learners": learners, "auto_leave": false });
             self.store.bucket_put(Bucket::Meta, CONF_STATE_KEY, json.to_string().as_bytes());
             let is_addition = change.r#type() == raftpb::ConfChangeType::ConfChangeAddLearnerNode;
-            if is_addition && learners.len() as u64 > self.max_learners.unwrap_or(u64::MAX) {
-                // Replicas have raised the limit. An etcd would refuse this change.
+            if is_addition && learners.len() as u64 > DEFAULT_MAX_LEARNERS && !self.membership.has_etcd() {
+                // Replicas may have raised the limit. An etcd that joins later would then refuse this change.
                 self.set_fence(step);
             }
             step.conf_changes.push(Effect::ConfChange(change));
