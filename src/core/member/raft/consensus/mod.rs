@@ -607,7 +607,11 @@ impl Consensus {
             }
         }
         let queued = self.node.raft.msgs.len();
+        let is_read = inbound.get_msg_type() == MessageType::MsgReadIndex;
         self.step_message(inbound);
+        if is_read {
+            self.spare_replicas(queued);
+        }
         self.bind_proposals_to_term(queued);
         if mutation!(CommitOfOldTerm) {
             wrong::commit_whatever_a_majority_has(&mut self.node.raft);
@@ -712,7 +716,9 @@ impl Consensus {
             if mutation!(ReadIndexBeforeOwnCommit) {
                 wrong::read_index_at_once(&mut self.node.raft, wrong::read_index_request(stamp.encode()));
             } else {
+                let queued = self.node.raft.msgs.len();
                 self.node.read_index(stamp.encode().to_vec());
+                self.spare_replicas(queued);
             }
             self.after_raft();
         }
