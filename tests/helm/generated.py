@@ -9,7 +9,7 @@ PRUNE = ["--prune", "--selector=app.kubernetes.io/instance=lockstep", "--prune-a
 
 
 def generated(release: Release) -> None:
-    """Later renderings change no secret. Lost secrets are replaced, and a job reports the wrong password."""
+    """Later renderings change no secret. Lost secrets are replaced, and the wrong password is reported."""
     with release.step("apply a rendering", 3):
         release.apply_rendering(auth=USERS)
         release.client.password = eventually(release.root_password, 120)
@@ -29,6 +29,9 @@ def generated(release: Release) -> None:
         assert any("invalid user ID or password" in log.read_text() for log in logs)
 
     eventually(is_reported, 120)
+    with release.step("start all pods with the new secrets", 3):
+        release.kubectl("delete", "pods", "--all")
+    eventually(lambda: release.has_logged(0, "root has another password"))
 
 
 def inherited(release: Release) -> None:

@@ -20,12 +20,17 @@ use crate::auth::caller::Caller;
 use crate::auth::passwords;
 use crate::node::Node;
 use crate::node::releases::check_knows_users;
+use crate::pool::blocking::run_blocking;
 
 const MOST_BYTES: u64 = 4 << 10;
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Returns the hash of the password in the file.
-pub(super) fn read_password(path: &Path, cost: u32) -> Result<String, String> {
+pub(super) struct Password {
+    text: String,
+    hash: String,
+}
+
+pub(super) fn read_password(path: &Path, cost: u32) -> Result<Password, String> {
     let refused = |why: String| format!("--root-password-file {}: {why}", path.display());
     let file = File::open(path).map_err(|error| refused(errno_text(&error)))?;
     let text = read_all(BufReader::new(file.take(MOST_BYTES))).map_err(|error| refused(error.to_string()))?;
@@ -37,20 +42,34 @@ pub(super) fn read_password(path: &Path, cost: u32) -> Result<String, String> {
     if password != password.trim() {
         warn!(path = %path.display(), "the root password begins or ends with white space, which is part of it");
     }
-    passwords::hash(password, cost).map_err(|error| refused(error.to_string()))
+    let hash = passwords::hash(password, cost).map_err(|error| refused(error.to_string()))?;
+    Ok(Password { text: password.to_owned(), hash })
 }
 
 /// Returns once authentication is enabled. A user `root` that exists keeps its password.
-pub(super) async fn require_login(node: &Node, hashed_password: &str) {
-    if !node.auth().is_enabled() && node.auth().user(ROOT).is_some() {
-        warn!("the user root exists, and keeps its password; --root-password-file only enables authentication");
+pub(super) async fn require_login(node: &Node, password: &Password) {
+    match node.auth().user(ROOT) {
+        None => {}
+        Some(root) if node.auth().is_enabled() => {
+            _ = tokio::spawn(compare(root.password.clone(), password.text.clone()))
+        }
+        Some(_) => {
+            warn!("the user root exists, and keeps its password; --root-password-file only enables authentication")
+        }
     }
     while !node.auth().is_enabled() {
-        match enable(node, hashed_password).await {
+        match enable(node, &password.hash).await {
             Ok(()) => return info!("enabled authentication, as --root-password-file asks"),
             Err(error) => warn!(error, "cannot enable authentication yet; clients are not served before that"),
         }
         tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// A file that was lost and generated again would otherwise be noticed only at root's next login.
+async fn compare(hash: Vec<u8>, password: String) {
+    if let Ok(false) = run_blocking(move || passwords::is_correct(&hash, &password)).await {
+        warn!("root has another password than --root-password-file, and keeps it; update the file if clients read it");
     }
 }
 
