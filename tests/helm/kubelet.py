@@ -7,6 +7,7 @@ import time
 import traceback
 from collections.abc import Callable
 
+from commands import eventually
 from control_plane import ControlPlane
 from network import Dns
 from pod import Pod
@@ -51,11 +52,15 @@ class Kubelet:
 
     def watch(self) -> None:
         while True:
-            for claim in self.plane.call("GET", "/api/v1/persistentvolumeclaims")["items"]:
+            for claim in self.items("/api/v1/persistentvolumeclaims"):
                 self.provision(claim)
-            self.follow(self.plane.call("GET", "/api/v1/pods")["items"])
-            self.dns.update(self.plane.call("GET", "/apis/discovery.k8s.io/v1/endpointslices")["items"])
+            self.follow(self.items("/api/v1/pods"))
+            self.dns.update(self.items("/apis/discovery.k8s.io/v1/endpointslices"))
             time.sleep(POLL_SECONDS)
+
+    def items(self, path: str) -> list[dict]:
+        """All scenarios depend on the watch, so it outlasts an API server that is busy."""
+        return eventually(lambda: self.plane.call("GET", path))["items"]
 
     def provision(self, claim: dict) -> None:
         metadata, spec = claim["metadata"], claim["spec"]

@@ -40,7 +40,8 @@ def main() -> int:
     add("--image", type=path, default=ROOT / "target/lockstep-image.tar", help="the image to test")
     add("--former-image", type=path, help="the image of 0.3.0, for the former manifest; by default --image")
     add("--etcd", type=path, default=ORACLES / "3.6.18/etcd", help="the store of the control plane")
-    add("--jobs", type=int, default=5, help="how many scenarios run side by side; they mostly wait")
+    jobs = min(5, 2 * len(os.sched_getaffinity(0)))
+    add("--jobs", type=int, default=jobs, help="how many scenarios run side by side; they mostly wait")
     add("--out", type=path, default=ROOT / "target/helm", help="where the logs go")
     args = parser.parse_args()
 
@@ -78,7 +79,7 @@ def play(args: argparse.Namespace, folder: pathlib.Path) -> int:
         try:
             SCENARIOS[name](release)
             assert not kubelet.errors, kubelet.errors
-        except (AssertionError, OSError, subprocess.SubprocessError):
+        except (AssertionError, LookupError, OSError, ValueError, subprocess.SubprocessError):
             found = release.kubectl("get", "pods,pvc,jobs")
             print("\n".join([f"{name} has failed:", traceback.format_exc(), found, *kubelet.errors]))
             (args.out / f"{name}.events.log").write_text(release.kubectl("get", "events"))
