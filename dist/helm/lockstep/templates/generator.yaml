@@ -9,6 +9,11 @@ prunes. It is no hook of Helm's, so --no-hooks leaves it in.
 {{- $auth := .Values.auth }}
 {{- $secrets := list }}
 {{- if and $auth.peer.secureTransport (not $auth.peer.existingSecret) (not $auth.peer.issuerRef) }}
+{{- /* A takeover stops the cluster, and then fails on this default unless etcd had peer TLS. */}}
+{{- if and (include "lockstep.adopts" .) (not (include "lockstep.seesCluster" .)) }}
+{{- $advice := "set auth.peer.secureTransport=false if they are http, and auth.peer.existingSecret if they are https" }}
+{{- fail (print "adopted members keep their peer URLs: " $advice) }}
+{{- end }}
 {{- $pods := print "*." (include "lockstep.domain" .) }}
 {{- $secrets = append $secrets (dict "name" (print $name "-peer-tls") "host" $pods "scratch" "/tmp") }}
 {{- end }}
