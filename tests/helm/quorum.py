@@ -57,9 +57,9 @@ def relay(release: Release) -> None:
 
 def rendered(release: Release) -> None:
     """`helm template | kubectl apply`, which starts the job and ends the pods at the same moment."""
-    for size in [5, 3, 1, 3]:
-        with release.step(f"replicaCount={size}", size):
-            release.apply_rendering(replicaCount=size, auth=PLAIN)
+    for size, replicas in [(5, 2), (3, 1), (1, 0), (3, 0)]:
+        with release.step(f"replicaCount={size}, {replicas} replicas", size, replicas=replicas):
+            release.apply_rendering(replicaCount=size, readReplicas={"replicaCount": replicas}, auth=PLAIN)
         if not release.writer:
             release.write()
-    release.has_claims(5)
+    release.has_claims(7)

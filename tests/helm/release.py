@@ -56,13 +56,18 @@ class Release:
         template = '-o=go-template={{index .data "etcd-root-password" | base64decode}}'
         return self.kubectl("get", "secret", "lockstep", template)
 
-    def pod(self, ordinal: int) -> Pod:
+    def pod(self, ordinal: int | str) -> Pod:
         return self.kubelet.pods_of(self.namespace)[f"lockstep-{ordinal}"]
 
-    def addresses(self) -> list[str]:
-        return self.kubelet.dns.names.get(f"lockstep.{self.namespace}.svc.{DOMAIN}", [])
+    def servers(self, size: int, replicas: int) -> list[Pod]:
+        ordinals = [*range(size), *(f"read-{it}" for it in range(replicas))]
+        assert {f"lockstep-{it}" for it in ordinals} <= self.kubelet.pods_of(self.namespace).keys(), "pods are missing"
+        return list(map(self.pod, ordinals))
 
-    def lose_volume(self, ordinal: int) -> None:
+    def addresses(self, service: str = "lockstep") -> list[str]:
+        return self.kubelet.dns.names.get(f"{service}.{self.namespace}.svc.{DOMAIN}", [])
+
+    def lose_volume(self, ordinal: int | str) -> None:
         self.kubectl("delete", "pvc", f"data-lockstep-{ordinal}", "--wait=false", "--ignore-not-found")
         self.kubectl("delete", "pod", f"lockstep-{ordinal}")
 
@@ -105,7 +110,7 @@ class Release:
         self.kubectl("delete", "statefulsets,cronjobs,jobs", "--all", "--wait=false")
 
     @contextlib.contextmanager
-    def step(self, what: str, size: int, is_outage: bool = False) -> Iterator[None]:
+    def step(self, what: str, size: int, is_outage: bool = False, replicas: int = 0) -> Iterator[None]:
         """After the block, the cluster must become healthy with `size` members, and have every acknowledged write.
         Under a writer, it must keep its quorum all the time, unless the step is an outage."""
         began, ended, minorities = time.monotonic(), threading.Event(), []
@@ -114,7 +119,7 @@ class Release:
             threading.Thread(target=self.watch_quorum, args=(ended, minorities), daemon=True).start()
         try:
             yield
-            eventually(lambda: self.check_health(size), HEALTHY_SECONDS)
+            eventually(lambda: self.check_health(size, replicas), HEALTHY_SECONDS)
             if is_outage and self.writer:
                 time.sleep(PAUSE_SECONDS)  # the pause must not count for the next step
         finally:
@@ -124,22 +129,22 @@ class Release:
         self.written.update(self.writer.acknowledged if self.writer else [])
         print(f"{self.namespace}: {what}: healthy after {took:.0f} s; longest pause {pause:.1f} s; "
               f"{len(self.written)} writes so far")
-        for ordinal in range(size):
-            lost = self.written - self.client.keys(self.pod(ordinal).sandbox.address)
-            assert not lost, f"member {ordinal} lacks {len(lost)} acknowledged writes"
+        for pod in self.servers(size, replicas):
+            lost = self.written - self.client.keys(pod.sandbox.address)
+            assert not lost, f"{pod.name} lacks {len(lost)} acknowledged writes"
         assert is_outage or not minorities, f"only a minority of the voters was running: {minorities[0]}"
         assert is_outage or pause <= PAUSE_SECONDS
 
-    def check_health(self, size: int) -> None:
+    def check_health(self, size: int, replicas: int = 0) -> None:
         found = self.plane.call("GET", f"/apis/apps/v1/namespaces/{self.namespace}/statefulsets/lockstep")
         status = found["status"]
         assert status.get("observedGeneration") == found["metadata"]["generation"], status
         assert [status.get(key) for key in ["replicas", "readyReplicas", "updatedReplicas"]] == [size] * 3, status
-        for pod in map(self.pod, range(size)):
+        for pod in self.servers(size, replicas):
             assert pod.is_ready and not pod.deleted.is_set(), f"{pod.name} is not ready"
             members = self.client.members(pod.sandbox.address)
             voters = {member.get("name") for member in members if not member.get("isLearner")}
-            assert len(members) == size and voters == {f"lockstep-{it}" for it in range(size)}, members
+            assert len(members) == size + replicas and voters == {f"lockstep-{it}" for it in range(size)}, members
 
     def watch_quorum(self, ended: threading.Event, minorities: list[dict[str, bool]]) -> None:
         """Notes the moments at which no member that runs knows of a running majority of its voters."""

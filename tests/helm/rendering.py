@@ -14,6 +14,7 @@ from release import CHART
 PEERS = "auth.peer.existingSecret=peers"
 PLAIN = "auth.peer.existingSecret=,auth.peer.secureTransport=false"
 GENERATED = "auth.peer.existingSecret=,auth.rbac.create=true"
+READ = "readReplicas.replicaCount=2"
 SNAPSHOT = "startFromSnapshot.enabled=true,startFromSnapshot.existingClaim=a,startFromSnapshot.snapshotFilename=b"
 FORCE = "extraEnvVars[0].name=ETCD_FORCE_NEW_CLUSTER"
 OPENSHIFT = " --api-versions=security.openshift.io/v1"
@@ -32,7 +33,8 @@ REFUSED = [
     ("auth.client.secureTransport=true", "needs a certificate"),
     ("auth.client.existingSecret=a", "but no TLS"),
     ("auth.peer.issuerRef.name=b", "set one of them"),
-    (f"{GENERATED},adoptEtcdData=true", "keeps its password"),
+    ("auth.rbac.create=true,adoptEtcdData=true", "keeps its password"),
+    ("auth.peer.existingSecret=,adoptEtcdData=true", "keep their peer URLs"),
     ("auth.rbac.rootPassword=a", "authentication is off"),
     ("auth.rbac.enabled=true", "authentication is off"),
     (f"auth.rbac.create=true,auth.rbac.rootPassword={'ä' * 37}", "72 bytes"),
@@ -41,6 +43,10 @@ REFUSED = [
     ("startFromSnapshot.enabled=true", "needs snapshotFilename"),
     (f"{SNAPSHOT},archive.url=/a,startFromArchive.enabled=true", "exclude each other"),
     (f"adoptEtcdData=true,fullnameOverride={'a' * 47}", "46 characters"),
+    ("readReplicas.replicaCount=two", "replicaCount"),
+    (f"{READ},exportToEtcd=true", "etcd has no replicas"),
+    (f"{READ},auth.rbac.create=true,auth.rbac.rootPassword=a,{PLAIN},adoptEtcdData=true", "no replica joins"),
+    (f"{READ},image.tag=0.4.0", "join as voters"),
     (FORCE, "keep replicaCount"),
 ]
 
@@ -76,6 +82,19 @@ RENDERED = [
     ("initContainers[0].name=mine,sidecars[0].name=mine2", "name: mine", 2),
     ("preUpgradeJob.enabled=false", "kind: Job", 0),
     ("exportToEtcd=true", "kind: StatefulSet", 0),
+    ("readReplicas=null", "lockstep-read", 0),
+    ("readReplicas.replicaCount=0", "replicas: 0", 1),
+    ("image.tag=0.4.0", "--replica-domain", 0),
+    (READ, "ETCD_REPLICA", 1),
+    (READ, "direct_links", 1),
+    (f"{READ},{SNAPSHOT}", "name: restore", 1),
+    (f"{READ},adoptEtcdData=true", "ETCD_ADOPT_ETCD_DATA", 1),
+    (f"{READ},{FORCE},updateStrategy.type=OnDelete", "ETCD_FORCE_NEW_CLUSTER", 1),
+    (f"{READ},podAntiAffinityPreset=hard", "requiredDuringScheduling", 1),
+    (f"{READ},nodeSelector.pool=voters,readReplicas.nodeSelector.disk=fast", 'nodeSelector: {"disk":"fast"}', 1),
+    (f"{READ},resources.requests.cpu=7", '"cpu":7', 2),
+    (f"{READ},{RULES},networkPolicy.enabled=true", "[member, replica]", 3),
+    (f"{READ},auth.client.secureTransport=true,auth.client.issuerRef.name=a", "- lockstep-read.store", 3),
     ("pdb.maxUnavailable=0", "maxUnavailable: 0", 1),
     (f"{FORCE},updateStrategy.type=OnDelete", "rollingUpdate", 0),
     (f"auth.rbac.create=true,auth.rbac.rootPassword=a,{PLAIN},adoptEtcdData=true", "ETCD_ADOPT_ETCD_DATA", 1),

@@ -14,6 +14,7 @@ from control_plane import ZONES
 from generated import generated, inherited
 from quorum import drain, pending, relay, rendered
 from release import ORACLES, PLAIN, ROOT, Release
+from replicas import replicas
 
 NEW_CERTIFICATE = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
 
@@ -176,7 +177,7 @@ def values(release: Release) -> None:
         "archive.url=s3://a/b,archive.existingSecret=a,startFromArchive.enabled=true,persistence.enabled=false",
         "extraEnvVars[0].name=ETCD_LOG_LEVEL,extraEnvVars[0].value=warn,networkPolicy.enabled=true",
         "archive.url=/a,extraVolumes[0].name=a,extraVolumeMounts[0].name=a,extraVolumeMounts[0].mountPath=/a",
-        f"fullnameOverride={'a' * 60},archive.url=/a,{rendering.GENERATED}",
+        f"fullnameOverride={'a' * 60},archive.url=/a,{rendering.GENERATED},{rendering.READ}",
         f"{rendering.SNAPSHOT},extraEnvVarsCM=a,extraEnvVarsSecret=b,pdb.minAvailable=51%,updateStrategy.type=OnDelete",
         "global.compatibility.openshift.adaptSecurityContext=force,customLivenessProbe.tcpSocket.port=peer",
     ]:
@@ -266,5 +267,6 @@ def issue(folder: pathlib.Path, name: str, hosts: list[str]) -> tuple[pathlib.Pa
 # The longest first.
 SCENARIOS: dict[str, Callable[[Release], None]] = {
     it.__name__: it for it in [rollback, archive, manifest, volumes, pending, bitnami, drain, relay, released, rendered,
-                               scaling, survivor, snapshot, secured, ephemeral, generated, majority, inherited, values]
+                               replicas, scaling, survivor, snapshot, secured, ephemeral, generated, majority,
+                               inherited, values]
 }

@@ -14,6 +14,17 @@ replicaCount: 3
 preUpgradeJob:
   enabled: true # false: run `lockstepctl member retain` yourself
 
+# Members without a vote, which serve all requests at the service FULLNAME-read. Their pods are FULLNAME-read-0 and so
+# on, in the members' domain. They have the members' other values, but restore and adopt nothing.
+readReplicas:
+  replicaCount: "" # none. To end them, set 0 first: the job then removes them from the cluster. Their claims stay
+  # Each of these replaces the members' value. Of the members' affinity, only the nodeAffinity applies.
+  resources: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {} # without any, replicas prefer different nodes
+  service: {type: ClusterIP, annotations: {}}
+
 # A parent's default of bitnami/etcd, bitnamilegacy/etcd or milvusdb/etcd gives way to this repository, and so does
 # its tag, if that is latest or 3.x.
 image:

@@ -15,10 +15,14 @@
 {{- .Values.fullnameOverride | default $joined }}
 {{- end }}
 
-{{/* Selects the members, and not the pods of jobs. */}}
-{{- define "lockstep.selector" -}}
+{{- define "lockstep.releaseSelector" -}}
 app.kubernetes.io/name: {{ include "lockstep.name" . | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{/* Selects the members, and neither replicas nor the pods of jobs. */}}
+{{- define "lockstep.selector" -}}
+{{ include "lockstep.releaseSelector" . }}
 app.kubernetes.io/component: member
 {{- end }}
 
@@ -128,4 +132,9 @@ labels:
 {{/* The same of the installed release. Empty at the installation, and under `helm template`. */}}
 {{- define "lockstep.installedCluster" -}}
 {{ lookup "v1" "ConfigMap" .Release.Namespace (include "lockstep.fullname" .) | dig "data" "initial-cluster" "" }}
+{{- end }}
+
+{{/* The key of the ConfigMap that a scaling job waits for. */}}
+{{- define "lockstep.sizeKey" -}}
+replicas-{{ int .Values.replicaCount }}{{ with include "lockstep.readCount" . }}-read-{{ . }}{{ end }}
 {{- end }}

@@ -8,7 +8,7 @@ templates, too: `helm upgrade --reuse-values` does not read the new values.yaml.
 {{- $ := first . }}
 {{- $values := $.Values }}
 {{- $labels := set (include "lockstep.selector" $ | fromYaml) "app.kubernetes.io/component" (last .) }}
-{{- $isJob := ne (last .) "member" }}
+{{- $isJob := not (has (last .) (list "member" "replica")) }}
 {{- if $isJob }}
 {{- $labels = set $labels (print (include "lockstep.fullname" $) "-client") "true" }}{{/* for the network policy */}}
 {{- end }}
@@ -91,8 +91,12 @@ securityContext: {{ toJson $context }}
   value: /var/lib/lockstep/data
 - name: ETCD_INITIAL_ADVERTISE_PEER_URLS
   value: {{ include "lockstep.peerUrl" (list . "$(ETCD_NAME)") }}
-- name: ETCD_INITIAL_CLUSTER
+- name: {{ if .isReplica }}VOTERS{{ else }}ETCD_INITIAL_CLUSTER{{ end }}
   valueFrom: {configMapKeyRef: {name: {{ include "lockstep.fullname" . | quote }}, key: initial-cluster}}
+{{- if .isReplica }}
+- name: ETCD_INITIAL_CLUSTER
+  value: $(VOTERS),$(ETCD_NAME)=$(ETCD_INITIAL_ADVERTISE_PEER_URLS)
+{{- end }}
 - name: ETCD_INITIAL_CLUSTER_TOKEN
   value: {{ include "lockstep.token" . | quote }}
 {{- end }}

@@ -58,6 +58,11 @@ only after the hooks have removed members. */}}
 {{- if and .Values.adoptEtcdData (not $claims) }}
 {{- fail (printf "adoptEtcdData finds no claim data-%s-0: set fullnameOverride to the old StatefulSet's name" $name) }}
 {{- end }}
+{{- $copy := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-read-0" $name) }}
+{{- if and $copy (not $claims) (not ($copy.metadata).deletionTimestamp) }}
+{{- $advice := "start from a backup, such as a snapshot of that replica, or delete the replicas' claims" }}
+{{- fail (printf "an empty cluster would start beside the claim data-%s-read-0: %s" $name $advice) }}
+{{- end }}
 {{- if and $claims (ge (first $claims | int) (int .Values.replicaCount)) }}
 {{- $advice := "use the former replicaCount and recover the cluster, or delete that claim to begin anew" }}
 {{- fail (printf "an empty cluster would start beside the claim data-%s-%d: %s" $name (first $claims) $advice) }}

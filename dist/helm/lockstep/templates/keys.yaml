@@ -10,7 +10,8 @@ are refused only without a parent. The lists include the keys of APISIX and Milv
   initContainers, sidecars, runtimeClassName, schedulerName, extraEnvVarsCM, extraEnvVarsSecret, hostAliases, metrics,
   networkPolicy, service, persistence, pdb, serviceAccount, resources, podAntiAffinityPreset, affinity,
   topologySpreadConstraints, nodeSelector, tolerations, priorityClassName, commonLabels, podLabels, podAnnotations,
-  podSecurityContext, containerSecurityContext, extraEnvVars, extraVolumes, extraVolumeMounts, name, prefix, timeout]
+  podSecurityContext, containerSecurityContext, extraEnvVars, extraVolumes, extraVolumeMounts, readReplicas, name,
+  prefix, timeout]
 "image.": [registry, repository, tag, digest, pullPolicy, pullSecrets]
 "auth.": [peer, client, rbac, tls, token]
 "auth.peer.": [secureTransport, existingSecret, issuerRef, certFilename, certKeyFilename, caFilename]

@@ -1,8 +1,5 @@
 {{- $name := include "lockstep.fullname" . }}
-{{- $auth := .Values.auth }}
-{{- $snapshot := .Values.startFromSnapshot | default dict }}
-{{- $snapshotClaim := and $snapshot.enabled $snapshot.existingClaim }}
-{{- $restores := or .Values.startFromArchive.enabled $snapshot.enabled -}}
+{{- $auth := .Values.auth -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -10,16 +7,31 @@ metadata:
 data:
   initial-cluster: {{ include "lockstep.initialCluster" . }}
   endpoints: {{ include "lockstep.endpoints" (list . .Values.replicaCount) }}
-  replicas-{{ int .Values.replicaCount }}: "true" # see scaling.yaml
-{{- if not .Values.exportToEtcd }}
+  {{ include "lockstep.sizeKey" . }}: "true" # see scaling.yaml
+{{- $contexts := dict "member" . }}
+{{- if include "lockstep.readCount" . }}
+{{- $values := deepCopy .Values }}
+{{- range $key, $value := include "lockstep.readValues" . | fromYaml }}
+{{- $values = set $values $key $value }}
+{{- end }}
+{{- $contexts = set $contexts "replica" (set (set (omit . "Values") "Values" $values) "isReplica" true) }}
+{{- end }}
+{{- range $component, $_ := empty .Values.exportToEtcd | ternary $contexts dict }}
+{{- $votes := eq $component "member" }}
+{{- $selector := include ($votes | ternary "lockstep.selector" "lockstep.readSelector") . }}
+{{- $snapshot := .Values.startFromSnapshot | default dict }}
+{{- $snapshotClaim := and $snapshot.enabled $snapshot.existingClaim }}
+{{- $restores := or .Values.startFromArchive.enabled $snapshot.enabled }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "lockstep.metadata" (list . "") | nindent 2 }}
+  {{- include "lockstep.metadata" (list . ($votes | ternary "" "-read")) | nindent 2 }}
+  {{- if $votes }}
   annotations: # for installed.yaml. The path tells apart several clusters of one parent chart
     lockstep/chart-path: {{ quote .Template.BasePath }}
     lockstep/persistence: {{ include "lockstep.persistence" . | quote }}
+  {{- end }}
 spec:
   serviceName: {{ $name }}-headless
   replicas: {{ int .Values.replicaCount }}
@@ -32,11 +44,11 @@ spec:
   updateStrategy: {{ toJson $strategy }}
   podManagementPolicy: Parallel # a member is ready when a majority runs, so none can wait for the one before it
   selector:
-    matchLabels: {{- include "lockstep.selector" . | nindent 6 }}
+    matchLabels: {{- $selector | nindent 6 }}
   template:
-    {{- include "lockstep.pod" (list . "member") | nindent 4 }}
+    {{- include "lockstep.pod" (list . $component) | nindent 4 }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 3600 | int }}
-      {{- $members := dict "matchLabels" (include "lockstep.selector" . | fromYaml) }}
+      {{- $members := dict "matchLabels" (fromYaml $selector) }}
       {{- $node := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $members }}
       {{- if .Values.affinity }}
       affinity: {{- toYaml .Values.affinity | nindent 8 }}
@@ -115,10 +127,14 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
+          {{- if $votes }}
           lifecycle:
             preStop: # a deleted pod serves until the others have a quorum without it
               httpGet: {path: /lockstep/prestop, port: metrics}
-          {{- include "lockstep.probes" . | indent 10 }}
+          {{- end }}
+          {{- /* No quorum depends on the links of a replica. */}}
+          {{- $probes := include "lockstep.probes" . }}
+          {{- $votes | ternary $probes (replace "include=direct_links&" "" $probes) | indent 10 }}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/lockstep}

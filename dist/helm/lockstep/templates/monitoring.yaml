@@ -1,5 +1,6 @@
 {{- $metrics := .Values.metrics }}
 {{- $job := printf "lockstep/%s/%s" .Release.Namespace (include "lockstep.fullname" .) }}
+{{- $voters := printf `job="%s",role!="replica"` $job }}
 {{- if $metrics.podMonitor.enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1
@@ -8,8 +9,7 @@ metadata:
   {{- include "lockstep.metadata" (list . "") | nindent 2 }}
     {{- include "lockstep.items" $metrics.podMonitor.additionalLabels | nindent 4 }}
 spec:
-  selector:
-    matchLabels: {{- include "lockstep.selector" . | nindent 6 }}
+  selector: {{- include "lockstep.servers" . | nindent 4 }}
   podMetricsEndpoints:
     - port: metrics
       interval: {{ $metrics.podMonitor.interval }}
@@ -20,6 +20,10 @@ spec:
         - action: replace
           targetLabel: instance
           sourceLabels: [__meta_kubernetes_pod_name]
+        - action: replace # a replica that is down cannot report its role
+          targetLabel: role
+          sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component]
+          regex: (replica)
 {{- end }}
 {{- if $metrics.prometheusRule.enabled }}
 ---
@@ -38,7 +42,7 @@ spec:
     - name: {{ $job }}
       rules:
         - alert: QuorumLost
-          expr: absent(up{job="{{ $job }}"})
+          expr: absent(up{ {{- $voters -}} })
           for: 3m
           labels: {severity: critical}
           annotations:
@@ -46,7 +50,7 @@ spec:
             description: Prometheus has no target of {{ $job }}. Check for pods that are Pending.
             runbook: docs/operating/alerts.md#quorumlost
         - alert: ReplicasMissing
-          expr: (sum(etcd_server_has_leader{job="{{ $job }}"}) or vector(0)) < {{ int .Values.replicaCount }}
+          expr: (sum(etcd_server_has_leader{ {{- $voters -}} }) or vector(0)) < {{ int .Values.replicaCount }}
           for: 10m
           labels: {severity: warning, job: {{ $job }}}
           annotations:

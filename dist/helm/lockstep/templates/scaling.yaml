@@ -15,7 +15,8 @@ the pods that the quorum needs until then. The job cannot start once the ConfigM
 {{- $isBlind := include "lockstep.seesCluster" . | empty }}
 
 {{- $events := $isBlind | ternary list (list "rollback") }}
-{{- if or $isBlind (lt $wanted (max $listed $pods)) }}
+{{- $endsReplicas := lt (include "lockstep.readCount" . | int) (include "lockstep.installedReadCount" . | int) }}
+{{- if or $isBlind $endsReplicas (lt $wanted (max $listed $pods)) }}
 {{- $events = append $events "upgrade" }}
 {{- end }}
 {{- if or .Values.exportToEtcd (not (.Values.preUpgradeJob | default dict | dig "enabled" true)) }}
@@ -63,6 +64,15 @@ spec:
         {{- range until $wanted }}
         - {{ include "lockstep.peerUrl" (list $ (printf "%s-%d" $name .)) }}
         {{- end }}
+        {{- /* Replicas of another site stay. An image that the values name may be too old for these flags. */}}
+        {{- $count := include "lockstep.readCount" $ }}
+        {{- $isPinned := or $.Values.image.tag $.Values.image.digest }}
+        {{- if or $count (include "lockstep.installedReadCount" $ | int) (not $isPinned) }}
+        - --replica-domain={{ include "lockstep.domain" $ }}
+        {{- end }}
+        {{- range until (int $count) }}
+        - --keep-replicas={{ include "lockstep.peerUrl" (list $ (printf "%s-read-%d" $name .)) }}
+        {{- end }}
       env: {{- include "lockstep.clientEnv" (list $ $wanted) | nindent 8 }}
       resources:
         requests: {cpu: 10m, memory: 64Mi}
@@ -75,6 +85,7 @@ spec:
   volumes:
     {{- include "lockstep.tlsVolume" (list $ "client") | nindent 4 }}
     {{- if last . }}
-    - {name: size, configMap: {name: {{ quote $name }}, items: [{key: replicas-{{ $wanted }}, path: is-wanted}]}}
+    - name: size
+      configMap: {name: {{ quote $name }}, items: [{key: {{ include "lockstep.sizeKey" $ }}, path: is-wanted}]}
     {{- end }}
 {{- end }}

@@ -54,6 +54,14 @@ data:
 {{- range until 9 }}
 {{- $hosts = printf "%s-%d.%s" $name . (include "lockstep.domain" $) | append $hosts }}
 {{- end }}
+{{- with include "lockstep.readCount" $ }}
+{{- $short = printf "%s-read.%s" $name $.Release.Namespace }}
+{{- $long := printf "%s.svc.%s" $short $.Values.clusterDomain }}
+{{- $hosts = concat $hosts (list (print $name "-read") $short (print $short ".svc") $long) }}
+{{- range until (max 9 . | int) }}
+{{- $hosts = printf "%s-read-%d.%s" $name . (include "lockstep.domain" $) | append $hosts }}
+{{- end }}
+{{- end }}
 {{- $hosts = concat $hosts $tls.extraDnsNames }}
 {{- end }}
 ---
