@@ -19,11 +19,18 @@ const SEND_BYTES_MAX: usize = 2 << 20;
 const RECEIVE_BYTES_MAX: usize = i32::MAX as usize;
 
 impl CommandLine for Context {
-    /// Takes missing flags from the environment, finds the endpoints, and chooses the output format.
     fn settings(&mut self) -> Result<Settings, Failure> {
+        self.settings_without(None)
+    }
+}
+
+impl Context {
+    /// Takes missing flags from the environment, finds the endpoints, and chooses the output format.
+    pub(crate) fn settings_without(&mut self, ignored_variable: Option<&str>) -> Result<Settings, Failure> {
         // Scripts for etcd 3.4 set this variable, so it causes no warning.
         let is_v3 = |(name, value): &(OsString, OsString)| name == "ETCDCTL_API" && (value == "3" || value.is_empty());
-        let environment: Vec<_> = std::env::vars_os().filter(|variable| !is_v3(variable)).collect();
+        let mut environment: Vec<_> = std::env::vars_os().filter(|variable| !is_v3(variable)).collect();
+        environment.retain(|(name, _)| ignored_variable.is_none_or(|ignored| name != ignored));
         self.flags.fill_from_environment(&self.inherited, &environment)?;
         let flags = &self.flags;
         if flags.bool("debug") {
@@ -36,7 +43,7 @@ impl CommandLine for Context {
             }
         }
         let endpoints = discovery::endpoints(flags)?;
-        missing::require(endpoints.clone(), origin(flags));
+        missing::require(endpoints.clone(), origin(flags, &environment));
         let identity = Identity::read(flags, login::OWN)?;
         self.printer.choose(&flags.text("write-out"), flags.bool("hex"))?;
         let positive = |name: &str| Duration::from_nanos(flags.duration(name).max(0) as u64);
@@ -72,10 +79,10 @@ impl CommandLine for Context {
 }
 
 /// The setting that has named the endpoints. A flag beside its variable would be refused.
-fn origin(flags: &Flags) -> &'static str {
-    match std::env::var_os("ETCDCTL_ENDPOINTS") {
+fn origin(flags: &Flags, environment: &[(OsString, OsString)]) -> &'static str {
+    match environment.iter().find(|(name, _)| name == "ETCDCTL_ENDPOINTS") {
         _ if !flags.bytes("discovery-srv").is_empty() => "--discovery-srv",
-        Some(value) if !value.is_empty() => "ETCDCTL_ENDPOINTS",
+        Some((_, value)) if !value.is_empty() => "ETCDCTL_ENDPOINTS",
         _ => "--endpoints",
     }
 }

@@ -40,6 +40,8 @@ pub(super) fn run(context: &mut Context) -> Result<(), Failure> {
         let text = format!("--check looks at a running cluster: use it without --{name}");
         return Err(Failure::new(code::BAD_ARGS, text));
     }
+    // The variables are not read yet. The next command would refuse flags that repeat them.
+    let access = access(&context.flags);
     let mut settings = Settings::read(context)?;
     if !context.flags.bool("debug") {
         // The report says what is wrong with an endpoint.
@@ -56,7 +58,7 @@ pub(super) fn run(context: &mut Context) -> Result<(), Failure> {
         Ok::<_, Failure>((cluster, compared))
     })?;
     let verdict = judge(&cluster, compared.as_ref(), room.transpose()?.as_ref());
-    report::print(&context.printer, &access(&context.flags), &cluster, compared.as_ref(), &verdict)?;
+    report::print(&context.printer, &access, &cluster, compared.as_ref(), &verdict)?;
     if verdict.is_ready() { Ok(()) } else { Err(Failure::silent(code::ERROR)) }
 }
 

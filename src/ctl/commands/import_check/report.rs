@@ -98,25 +98,30 @@ fn sentences(cluster: &Cluster, compared: Option<&Compared>, verdict: &Verdict, 
 }
 
 fn next(next: &Next, access: &str) -> String {
+    // Commands refuse `--endpoints` beside its variable.
+    let at = |endpoint: &str| match std::env::var_os("ETCDCTL_ENDPOINTS") {
+        Some(_) => format!("ETCDCTL_ENDPOINTS={endpoint} lockstepctl{access}"),
+        None => format!("lockstepctl --endpoints={endpoint}{access}"),
+    };
     match next {
         Next::Repair => "solve the errors, then run this check again".to_owned(),
         Next::Exchange { member, leads: None, prepare } => {
             let prepare = prepare.as_ref().map_or_else(String::new, |endpoint| {
-                let command = format!("lockstepctl --endpoints={endpoint}{access} import --prepare --data-dir DIR");
+                let command = format!("{} import --prepare --data-dir DIR", at(endpoint));
                 format!("on its machine, run `{command}`, then ")
             });
             format!("exchange {member}: {prepare}stop etcd, import its directory, start lockstepd with the same flags")
         }
         Next::Exchange { member, leads: Some(Leader { endpoint, successor }), .. } => {
-            let command = format!("lockstepctl --endpoints={endpoint}{access} move-leader {successor:x}");
+            let command = format!("{} move-leader {successor:x}", at(endpoint));
             format!("exchange {member}, which leads: first run `{command}`")
         }
         Next::GoBack { release } => format!(
             "once the cluster version is {release}, stop a lockstepd, export its directory, start etcd {release} on it"
         ),
-        Next::End { endpoint } => format!(
-            "all members run Lockstep: `lockstepctl --endpoints={endpoint}{access} downgrade cancel` ends the migration"
-        ),
+        Next::End { endpoint } => {
+            format!("all members run Lockstep: `{} downgrade cancel` ends the migration", at(endpoint))
+        }
         Next::Nothing => "nothing, all members run Lockstep".to_owned(),
     }
 }

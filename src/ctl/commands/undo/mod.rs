@@ -103,7 +103,9 @@ fn undo(context: &mut Context) -> Result<(), Failure> {
     let selection = Selection::of(&context.flags, "undo")?;
     let target = archive::target(&context.flags)?;
     commands::drop_repeated(context);
-    let mut client = Client::open(context)?;
+    // A printed command names its cluster, also in a shell whose variable names another member.
+    let overridden = context.flags.changed("endpoints").then_some("ETCDCTL_ENDPOINTS");
+    let mut client = Client::open_with(&context.settings_without(overridden)?)?;
     let (flags, mut stages) = (&context.flags, Stages::default());
     if flags.int("max-request-bytes") <= 0 {
         client.settings.send_bytes_max = usize::MAX;
@@ -227,7 +229,7 @@ fn report(left: &[(Bytes, String)], total: usize, revision: i64) -> Result<(), F
 }
 
 /// A key or a value on one line. It is quoted if it could be mistaken for something else.
-fn shown(bytes: &[u8]) -> String {
+pub(super) fn shown(bytes: &[u8]) -> String {
     let quoted = quote(bytes);
     let is_plain = quoted.len() == bytes.len() + 2 && !bytes.is_empty() && bytes.trim_ascii() == bytes;
     if is_plain { quoted[1..quoted.len() - 1].to_owned() } else { quoted }

@@ -126,7 +126,8 @@ fn printed_commands_have_tls_and_user_but_no_password() {
     run_all(&root, &["role grant-permission r read / --prefix", "role grant-permission r write /b"]);
     run_all(&root, &["user grant-role ann r", "auth enable"]);
     let ann = root.clone().with("ETCDCTL_USER", "ann:sesame");
-    for shell in [&ann, &Ctl::within(cluster.dir()).with("ETCDCTL_PASSWORD", "sesame")] {
+    let other_member = ann.clone().with("ETCDCTL_ENDPOINTS", "unix://other:1");
+    for shell in [&ann, &other_member, &Ctl::within(cluster.dir()).with("ETCDCTL_PASSWORD", "sesame")] {
         let said = ann.fails("undo --prefix / --to-revision 3 --yes", "! /a: etcdserver: permission denied");
         assert!(said.contains("--user=ann ") && !said.contains("sesame"), "{said}");
         assert_eq!(keys(&root), "/b 1 ");
