@@ -2,6 +2,8 @@
 //! `make-mirror`, keeps transactions together, and loses nothing when the source or the destination is down for a
 //! while.
 
+mod converge;
+
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -197,7 +199,7 @@ fn a_mirror_continues_after_a_server_was_down() {
     expect_copy(&destination, "mark", "2");
     assert_eq!(versionless(&source), versionless(&destination));
 
-    // A mirror cannot continue from a compacted revision.
+    // Only with `--prune` can a mirror start from a compacted revision.
     drop(mirror);
     let header = run(&source, &["put", "mark", "3", "-w", "fields"], "");
     let newest = header.split("\"Revision\" : ").nth(1).unwrap().lines().next().unwrap();
@@ -205,6 +207,8 @@ fn a_mirror_continues_after_a_server_was_down() {
     let (code, output) = start(&["--rev", &rev]).end();
     assert_eq!(code, Some(1), "{output}");
     assert!(output.ends_with("Error: etcdserver: mvcc: required revision has been compacted\n"), "{output}");
+    let _mirror = start(&["--rev", &rev, "--prune"]);
+    expect_copy(&destination, "mark", "3");
 }
 
 /// A running mirror prints the number of copied keys every 30 seconds, like etcdctl.
@@ -235,31 +239,10 @@ fn a_mirror_ends_with_a_refusal() {
     assert!(output.ends_with("Error: etcdserver: request is too large\n"), "{output}");
 }
 
-/// The new history may be shorter or longer than the old one when the mirror finds it.
 #[test]
-fn a_mirror_stops_if_its_source_has_another_history() {
-    for new_puts in [0, 5] {
-        let [mut source, copy] = [(); 2].map(|()| Cluster::lockstep(1, &[]));
-        let (endpoints, destination) = (format!("--endpoints={}", source.endpoints()), copy.endpoints());
-        let mirror = Mirror::start(&lockstepctl(), &["make-mirror", &endpoints, &destination]);
-        for value in ["1", "2"] {
-            source.set(0, "k", value);
-            expect_copy(&destination, "k", value);
-        }
-        source.set(0, "gone", "1");
-        expect_copy(&destination, "gone", "1");
-        crate::util::ctl::Ctl::of(&source).ok("del gone");
-        eventually("the deletion is copied", || copy.value(0, "gone").is_none());
-        mirror.0.signal(libc::SIGSTOP);
-        source.members[0].kill();
-        std::fs::remove_dir_all(&source.members[0].data_dir).unwrap();
-        source.members[0].restart();
-        (0..new_puts).for_each(|_| source.set(0, "k", "other"));
-        mirror.0.signal(libc::SIGCONT);
-        let (code, output) = mirror.end();
-        assert!(code == Some(1) && output.contains("was restored") && !output.contains("resumes"), "{output}");
-
-        let waiting = Mirror::start(&lockstepctl(), &["make-mirror", &endpoints, &destination, "--rev=99"]);
-        eventually("a warning", || waiting.0.log().contains("before --rev=99 will be skipped"));
-    }
+fn a_mirror_warns_of_a_future_revision() {
+    let server = Cluster::lockstep(1, &[]);
+    let url = server.endpoints();
+    let waiting = Mirror::start(&lockstepctl(), &["make-mirror", "--endpoints", &url, &url, "--rev=99"]);
+    eventually("a warning", || waiting.0.log().contains("before --rev=99 will be skipped"));
 }

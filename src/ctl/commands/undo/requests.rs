@@ -1,12 +1,11 @@
-//! Repeats requests, and tells the kinds of their failures apart.
+//! Repeats requests.
 
 use std::time::{Duration, Instant};
 
 use crate::Failure;
 use crate::client::Client;
+use crate::commands::difference::says;
 
-/// A smaller request may pass.
-pub(super) const TOO_LARGE: &[&str] = &["too many operations", "too large", "larger than max"];
 /// The same request may pass later.
 const TRANSIENT: &[&str] = &["timed out", "deadline exceeded", "leader", "too many requests", "Unavailable", "stopped"];
 /// How long a request is repeated, for example during an election.
@@ -27,8 +26,4 @@ pub(super) fn patiently<T>(mut request: impl FnMut() -> Result<T, Failure>) -> R
             answer => return answer,
         }
     }
-}
-
-pub(super) fn says(failure: &Failure, texts: &[&str]) -> bool {
-    failure.message.as_ref().is_some_and(|said| texts.iter().any(|text| said.contains(text)))
 }

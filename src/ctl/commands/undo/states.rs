@@ -14,10 +14,11 @@ use lockstep_proto::etcdserverpb::response_op::Response;
 use lockstep_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 use lockstep_proto::mvccpb::KeyValue;
 
-use super::requests::{TOO_LARGE, patiently, says};
+use super::requests::patiently;
 use super::selection::Selection;
 use crate::Failure;
 use crate::client::Client;
+use crate::commands::difference::{COMPACTED, FUTURE, Keys, TOO_LARGE, says};
 use crate::commands::snapshot::failed;
 use crate::progress::Stages;
 
@@ -25,7 +26,6 @@ const PAGE_KEYS: i64 = 500;
 /// Values are read in batches, which grow up to these limits.
 const BATCH_KEYS: usize = 64;
 const BATCH_BYTES: usize = 8 << 20;
-const COMPACTED: &[&str] = &["has been compacted"];
 
 /// Where keys come from, and at which revision.
 pub(super) enum State<'a> {
@@ -59,15 +59,6 @@ pub(super) struct Comparison {
     pub namespaces: BTreeSet<Vec<u8>>,
     /// Whether the later state cannot have come from the earlier one.
     pub has_diverged: bool,
-}
-
-/// The keys of one range, in order.
-struct Keys<'a> {
-    state: &'a State<'a>,
-    /// The next page begins with this key. `None` after the last page.
-    from: Option<Bytes>,
-    end: Bytes,
-    page: std::iter::Peekable<std::vec::IntoIter<KeyValue>>,
 }
 
 impl State<'_> {
@@ -105,26 +96,17 @@ impl State<'_> {
         }
     }
 
+    fn keys(&self, (key, end): (Bytes, Bytes)) -> Keys<'_> {
+        Keys::new(key, 0, move |key| {
+            let page = self.range(key, end.clone(), true)?;
+            let is_full = page.len() == PAGE_KEYS as usize;
+            Ok((page, is_full))
+        })
+    }
+
     fn revision(&self) -> i64 {
         let (State::Cluster(_, revision) | State::Store(_, revision)) = self;
         *revision
-    }
-}
-
-impl<'a> Keys<'a> {
-    fn new(state: &'a State<'a>, (key, end): (Bytes, Bytes)) -> Keys<'a> {
-        Keys { state, from: Some(key), end, page: Vec::new().into_iter().peekable() }
-    }
-
-    fn peek(&mut self) -> Result<Option<Bytes>, Failure> {
-        if self.page.peek().is_none()
-            && let Some(key) = self.from.take()
-        {
-            let page = self.state.range(key, self.end.clone(), true)?;
-            self.from = page.get(PAGE_KEYS as usize - 1).map(|last| [&last.key[..], b"\0"].concat().into());
-            self.page = page.into_iter().peekable();
-        }
-        Ok(self.page.peek().map(|next| next.key.clone()))
     }
 }
 
@@ -180,9 +162,8 @@ fn compare_keys(
     let (is_one_history, then) = (matches!((old, new), (State::Cluster(..), State::Cluster(..))), old.revision());
     let (mut found, mut count) = (Comparison { has_diverged: then > new.revision(), ..Comparison::default() }, 0);
     for range in selection.ranges() {
-        let (mut olds, mut news) = (Keys::new(old, range.clone()), Keys::new(new, range));
-        while let Some(key) = olds.peek()?.into_iter().chain(news.peek()?).min() {
-            let (old, new) = (olds.page.next_if(|old| old.key == key), news.page.next_if(|new| new.key == key));
+        let (mut olds, mut news) = (old.keys(range.clone()), new.keys(range));
+        while let Some((key, old, new)) = olds.next_with(&mut news)? {
             count += 1;
             stages.count("keys compared", count);
             let [before, after] =
@@ -235,7 +216,7 @@ pub(super) fn compacted(revision: i64) -> Failure {
 fn explained(failure: Failure, revision: i64) -> Failure {
     if says(&failure, COMPACTED) {
         compacted(revision)
-    } else if says(&failure, &["is a future revision"]) {
+    } else if says(&failure, FUTURE) {
         failed(format!("the cluster has not reached revision {revision}"))
     } else {
         failure

@@ -11,19 +11,19 @@ use lockstep_proto::etcdserverpb::response_op::Response;
 use lockstep_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use lockstep_proto::mvccpb::KeyValue;
 
-use super::requests::{TOO_LARGE, patiently, says};
+use super::requests::patiently;
 use super::states::{Change, State, is_same};
 use crate::Failure;
 use crate::client::Client;
+use crate::commands::difference::{TOO_LARGE, WRITE_BYTES, operation, put_of, says};
 use crate::commands::snapshot::failed;
 use crate::progress::Stages;
 
 pub(super) const CHANGED: &str = "changed after the plan was made";
 pub(super) const LEASE_ENDED: &str = "its lease has ended";
 
-/// Half of etcd's default limits.
+/// Half of etcd's default limit.
 const BATCH_KEYS: usize = 64;
-const BATCH_BYTES: usize = 768 << 10;
 const OVER_QUOTA: &str = "space exceeded: tenant";
 const NO_LEASE: &str = "lease not found";
 const OVERWRITTEN: &str = "another client's write was overwritten";
@@ -45,7 +45,7 @@ pub(super) fn carry_out(
             let mut bytes = 0;
             let fits = |change: &&&Change| {
                 bytes += 2 * change.key.len() + change.old.as_ref().map_or(0, |old| old.value.len());
-                bytes <= BATCH_BYTES
+                bytes <= WRITE_BYTES
             };
             let batch;
             (batch, rest) = rest.split_at(rest.iter().take(BATCH_KEYS).take_while(fits).count().max(1));
@@ -179,12 +179,5 @@ fn guarded(change: &Change, write: Request) -> TxnRequest {
 }
 
 fn write_of(change: &Change) -> Request {
-    match &change.old {
-        Some(old) => Request::RequestPut(put_of(old)),
-        None => Request::RequestDeleteRange(DeleteRangeRequest { key: change.key.clone(), ..Default::default() }),
-    }
-}
-
-fn put_of(old: &KeyValue) -> PutRequest {
-    PutRequest { key: old.key.clone(), value: old.value.clone(), lease: old.lease, ..Default::default() }
+    operation(&change.key, change.old.as_ref())
 }

@@ -1,6 +1,6 @@
 //! `lockstepctl make-mirror` between two members with users.
 
-use lockstep::proto::authpb::permission::Type::{self, Read, Readwrite};
+use lockstep::proto::authpb::permission::Type::{self, Read, Readwrite, Write};
 use lockstep::proto::etcdserverpb::*;
 
 use super::{FLAGS, SHORT_TOKENS, add_user, allow, cluster, get, grant, outlast_tokens};
@@ -45,7 +45,8 @@ fn a_mirror_logs_in_again_and_needs_only_its_prefix() {
     enable(&source, "reader", Read, "k/", "k0");
     enable(&destination, "writer", Readwrite, "copy/", "copy0");
 
-    let flags = "--user=reader:reader --prefix=k/ --dest-prefix=copy/ --dest-user=writer --dest-password=writer";
+    let flags =
+        "--prune --user=reader:reader --prefix=k/ --dest-prefix=copy/ --dest-user=writer --dest-password=writer";
     let line = format!("make-mirror {flags} {}", destination.endpoints());
     let mut mirror = process::start(Ctl::of(&source).command(&line));
     let copy = |source: &Cluster, name: &str| {
@@ -76,6 +77,19 @@ fn a_mirror_logs_in_again_and_needs_only_its_prefix() {
     assert!(code == Some(1) && output.ends_with("Error: etcdserver: permission denied\n"), "{output}");
     let others = root(&destination).range(get("\0", "\0")).expect("a range").kvs;
     assert!(others.iter().all(|kv| kv.key.starts_with(b"copy/")), "{others:?}");
+}
+
+#[test]
+fn a_user_who_may_only_write_can_copy_but_not_compare() {
+    let [source, destination] = [(); 2].map(|()| Cluster::lockstep(1, &FLAGS[..]));
+    enable(&destination, "writer", Write, "k/", "k0");
+    source.set(0, "k/a", "1");
+    let line = format!("make-mirror --prefix=k/ --dest-user=writer:writer {}", destination.endpoints());
+    let _mirror = process::start(Ctl::of(&source).command(&line));
+    eventually("the key is copied", || root(&destination).value("k/a").is_some());
+    for flag in ["--prune", "--check"] {
+        Ctl::of(&source).fails(&format!("{line} {flag}"), "have to read the destination");
+    }
 }
 
 #[test]

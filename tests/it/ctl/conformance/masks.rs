@@ -52,8 +52,9 @@ impl Said {
 }
 
 /// Parts of lines that only one of the two clients prints: messages of Go's gRPC, errors of `stty`, which etcdctl
-/// runs, a warning about a variable that newer etcdctls do not know, and the last line of our `make-mirror`.
-const OURS: &[&str] = &["INFO: ", "WARNING: ", "stty: ", "\"ETCDCTL_API=", "mirrored up to revision "];
+/// runs, a warning about a variable that newer etcdctls do not know, and two lines of our `make-mirror`.
+const OURS: &[&str] =
+    &["INFO: ", "WARNING: ", "stty: ", "\"ETCDCTL_API=", "mirrored up to revision ", "only the destination has"];
 
 fn replace(text: &[u8], what: &str, with: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());

@@ -1,0 +1,239 @@
+//! The mirror ends equal after kills, compactions and restores, and deletes only what it may.
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use bytes::Bytes;
+use lockstep::proto::etcdserverpb::request_op::Request;
+use lockstep::proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
+
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::ctl::Ctl;
+use crate::util::oracle::Etcd;
+use crate::util::process::{self, Process};
+use crate::util::request::{get_all, put};
+use crate::util::wait::eventually;
+
+/// A source, a destination, and the mirror between them.
+struct Sites {
+    mirror: Option<Process>,
+    sides: [Cluster; 2],
+    /// The most resident memory of all mirrors that were killed.
+    peak_kb: usize,
+}
+
+impl Sites {
+    fn new(kinds: [Kind; 2]) -> Option<Sites> {
+        let [source, copy] = kinds.map(|kind| {
+            let mut cluster = Cluster::prepare(kind, 1, &[])?;
+            if matches!(kind, Kind::Lockstepd) {
+                cluster.members[0].run_as(&program("lockstepd"));
+            }
+            cluster.start_all();
+            Some(cluster)
+        });
+        Some(Sites { mirror: None, sides: [source?, copy?], peak_kb: 0 })
+    }
+
+    fn lockstep() -> Sites {
+        Sites::new([Kind::Lockstepd; 2]).expect("lockstepd is built")
+    }
+
+    /// Runs steps that `;` separates. A step is for the source, or with `copy` before it for the destination. Unknown
+    /// steps are commands of `lockstepctl`, in which `@` is the destination.
+    fn run(&mut self, script: &str) {
+        for step in script.split(';').map(str::trim) {
+            println!("{step}");
+            let (side, step) = step.strip_prefix("copy ").map_or((0, step), |step| (1, step));
+            let (verb, rest) = step.split_once(' ').unwrap_or((step, ""));
+            match verb {
+                "start" => self.mirror = Some(process::start(self.command(0, &format!("make-mirror @ {rest}")))),
+                "kill" => self.kill(),
+                "pause" => self.mirror().signal(libc::SIGSTOP),
+                "resume" => self.mirror().signal(libc::SIGCONT),
+                "says" => eventually(step, || self.mirror().log().contains(rest)),
+                "never" => assert!(!self.mirror().log().contains(rest), "{script}"),
+                "ends" => assert_eq!(self.mirror().wait_end().code(), rest.parse().ok(), "{script}"),
+                "equal" => eventually(script, || self.pairs(0).eq(self.pairs(1))),
+                "has" => eventually(script, || self.sides[side].value(0, rest).is_some()),
+                "fill" => self.fill(side, rest),
+                "restart" => self.sides[side].members[0].restart(),
+                "compact" => self.ctl(side, &format!("compaction {}", Ctl::of(&self.sides[side]).revision())),
+                "save" => self.ctl(side, "snapshot save saved.db"),
+                "wipe" | "restore" => {
+                    let member = &mut self.sides[side].members[0];
+                    member.kill();
+                    std::fs::remove_dir_all(&member.data_dir).unwrap();
+                    let mut flags = member.args_mut().clone();
+                    let kept =
+                        ["--name", "--data-dir", "--initial-cluster=", "--initial-cluster-token", "--initial-ad"];
+                    flags.retain(|flag| kept.iter().any(|name| flag.starts_with(name)));
+                    if verb == "restore" {
+                        self.ctl(side, &format!("snapshot restore saved.db {} {rest}", flags.join(" ")));
+                    }
+                    self.sides[side].members[0].restart();
+                }
+                _ => self.ctl(side, step),
+            }
+        }
+    }
+
+    fn command(&self, side: usize, line: &str) -> std::process::Command {
+        let (line, cluster) = (line.replace('@', &self.sides[1].endpoints()), &self.sides[side]);
+        let args = Vec::from_iter(line.split_whitespace());
+        let mut command = process::command(&program("lockstepctl"), cluster.dir(), &args, &[]);
+        command.envs(Ctl::of(cluster).env);
+        command
+    }
+
+    fn ctl(&self, side: usize, line: &str) {
+        let output = self.command(side, line).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+
+    fn mirror(&mut self) -> &mut Process {
+        self.mirror.as_mut().expect("a mirror runs")
+    }
+
+    fn kill(&mut self) {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.mirror().pid())).unwrap();
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("the mirror still runs");
+        self.peak_kb = self.peak_kb.max(peak.trim_end_matches("kB").trim().parse().unwrap());
+        self.mirror = None;
+    }
+
+    /// `words` are a prefix, the number of keys, and the size of their values.
+    fn fill(&self, side: usize, words: &str) {
+        let (words, client) = (Vec::from_iter(words.split(' ')), self.sides[side].client(0));
+        let [keys, bytes] = [1, 2].map(|at| words[at].parse::<usize>().unwrap());
+        let op = |at: &usize| RequestOp {
+            request: Some(Request::RequestPut(put(format!("{}{at}", words[0]), vec![*at as u8; bytes]))),
+        };
+        for batch in Vec::from_iter(0..keys).chunks(((1 << 20) / bytes).clamp(1, 128)) {
+            client.txn(TxnRequest { success: batch.iter().map(op).collect(), ..Default::default() }).unwrap();
+        }
+    }
+
+    /// All keys and values, read without the mirror's code.
+    fn pairs(&self, side: usize) -> impl Iterator<Item = (Bytes, Bytes)> {
+        let (client, mut request) = (self.sides[side].client(0), RangeRequest { limit: 10_000, ..get_all() });
+        let pages = std::iter::from_fn(move || {
+            let page = client.range(request.clone()).unwrap().kvs;
+            request.key = [&page.last()?.key[..], b"\0"].concat().into();
+            Some(page)
+        });
+        pages.flatten().map(|kv| (kv.key, kv.value))
+    }
+}
+
+fn program(name: &str) -> PathBuf {
+    let folder = std::env::var_os("LOCKSTEP_MIRROR_PROGRAMS").map(|folder| std::path::absolute(folder).unwrap());
+    folder.map_or_else(|| process::lockstepd().with_file_name(name), |folder| folder.join(name))
+}
+
+/// The scripts mostly wait, so they run side by side.
+fn check(scripts: &[&str]) {
+    std::thread::scope(|scope| {
+        for script in scripts {
+            scope.spawn(move || Sites::lockstep().run(&format!("put a 1; put b 1; {script}")));
+        }
+    });
+}
+
+#[test]
+fn a_restored_source_is_compared_again() {
+    check(&[
+        "save; start --prune; put a 2; put c 1; equal; restore; equal; put d 1; equal",
+        // The new history has overtaken the old one, which ended with a put or with a deletion.
+        "save; start --prune; put c 1; equal; pause; restore; put d 1; put e 1; resume; equal",
+        "save; start; equal; del a; equal; pause; restore; put d 1; put e 1; resume; equal",
+        "save; start --prune; put c 1; equal; restore --bump-revision 1000 --mark-compacted; equal",
+    ]);
+}
+
+#[test]
+fn a_restored_destination_is_compared_again() {
+    check(&[
+        "copy save; start; equal; copy restore; equal",
+        "copy save; start --prune; equal; pause; copy restore; copy put x 1; copy put y 1; put c 1; resume; equal",
+        // A restart alone costs no comparison, and loses no deletion.
+        "start; equal; put c 1; equal; pause; restart; copy restart; del a; resume; equal; never comparing",
+    ]);
+}
+
+#[test]
+fn pruning_needs_the_flag_and_a_credible_source() {
+    check(&[
+        "copy put x 1; start; says has: 1, such as x. They stay; copy has x; kill; start --prune; equal",
+        "start --prune; equal; wipe; says was empty; put c 1; copy has c; wipe; put z 1; copy has z; copy has a",
+        "save; start --prune; put c 1; equal; restore --initial-cluster-token=other; ends 1; says ID has changed; \
+         never resumes; copy has c",
+        "copy put n 1; copy put m/x 1; copy put z 1; start --prune --prefix a --dest-prefix m/; copy has m/; \
+         make-mirror @ --check --prefix a --dest-prefix m/; copy has n; copy has z",
+    ]);
+}
+
+#[test]
+fn a_check_names_each_kind_of_difference() {
+    let mut sites = Sites::lockstep();
+    sites.run("put s/a 1; put s/b 1; put s/c 1; copy put to/b 2; copy put to/c 1; copy put to/d 1");
+    let [own, other] = sites.sides.each_ref().map(Cluster::endpoints);
+    for (to, flags, code, says) in [
+        (
+            &*other,
+            "--check --prefix s/ --dest-prefix to/",
+            1,
+            "missing to/a\ndifferent to/b\nsurplus to/d\n1 keys equal",
+        ),
+        (&other, "--check --prefix s/c --dest-prefix to/c", 0, "1 keys equal, 0 missing, 0 different, 0 surplus"),
+        (&other, "--check --prefix s/d --dest-prefix to/d", 1, "1 surplus"),
+        (&other, "--check --prune", 128, "without --prune"),
+        (&own, "--check --prefix s/a --dest-prefix s/b", 0, "1 keys equal"),
+        (&own, "--check", 128, "one cluster"),
+        (&own, "--prune --prefix s/ --no-dest-prefix", 128, "one cluster"),
+    ] {
+        let ended = process::run_to_end(sites.command(0, &format!("make-mirror {to} {flags}")));
+        let said = ended.stdout + &ended.stderr;
+        assert!(ended.code == Some(code) && said.contains(says) && !said.contains('\r'), "{flags}: {said}");
+    }
+    let impatient = Ctl::of(&sites.sides[0]).with("ETCDCTL_COMMAND_TIMEOUT", "100ms");
+    impatient.fails("make-mirror --check unix://missing:1", "the destination does not answer");
+}
+
+/// Large values follow small ones, so a page exceeds its limit. The mirror's txns exceed the destination's.
+#[test]
+fn pages_and_txns_adapt_to_limits_with_etcd_on_either_side() {
+    let etcd = Kind::Etcd(Etcd::V35);
+    for kinds in [[etcd, Kind::Lockstepd], [Kind::Lockstepd, etcd]] {
+        let Some(mut sites) = Sites::new(kinds) else { return };
+        sites.run("fill a 300 1; fill b 5 1000000; copy put x 1; start --prune --max-txn-ops 1000; copy has b4; equal");
+        sites
+            .run("pause; restart; del a1 --prefix; put c 1; compact; resume; copy has c; equal; make-mirror @ --check");
+    }
+}
+
+/// `LOCKSTEP_MIRROR_KEYS=100000,1000000` compares the memory of several sizes, with the programs in the folder
+/// `LOCKSTEP_MIRROR_PROGRAMS`.
+#[test]
+fn a_mirror_ends_equal_in_the_same_memory() {
+    let sizes = std::env::var("LOCKSTEP_MIRROR_KEYS").unwrap_or("2000".to_owned());
+    let peaks_kb = Vec::from_iter(sizes.split(',').map(|keys| {
+        let (mut sites, started) = (Sites::lockstep(), Instant::now());
+        let tenth = keys.parse::<usize>().unwrap() / 10;
+        for script in [
+            &format!("fill k {keys} 100; save; start --prune; copy has k2; kill; del k10 --prefix"),
+            // In the middle of a comparison, both sides are compacted, and the destination is killed.
+            "start --prune; copy has k3; pause; del k11 --prefix; put k0 new; compact; copy compact; copy restart",
+            "resume; copy has k6; put z1 1; copy has z1; equal",
+            // The watch has a backlog, and then misses changes.
+            &format!("pause; fill k {tenth} 400; del k2 --prefix; put z2 1; resume; copy has z2; equal"),
+            "pause; restart; del k3 --prefix; put z3 1; compact; resume; copy has z3; equal",
+            "restore; put z4 1; copy has z4; equal; make-mirror @ --check; kill",
+        ] {
+            sites.run(script);
+        }
+        println!("{keys} keys: equal, with a peak of {} kB, in {:.0?}", sites.peak_kb, started.elapsed());
+        sites.peak_kb
+    }));
+    assert!(peaks_kb.iter().all(|peak| *peak <= peaks_kb[0] * 5 / 4), "{peaks_kb:?}");
+}
