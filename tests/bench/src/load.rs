@@ -178,16 +178,17 @@ pub fn main(mut args: Args) -> Result<bool, String> {
 
 /// Finds the endpoint of the leader.
 pub fn find_leader(endpoints: &[String]) -> Result<String, String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|why| why.to_string())?;
-    runtime.block_on(async {
-        for endpoint in endpoints {
-            let status: StatusResponse = client::unary(endpoint, client::STATUS, &StatusRequest {}).await?;
-            if status.leader != 0 && status.header.is_some_and(|header| header.member_id == status.leader) {
-                return Ok(endpoint.clone());
-            }
+    crate::streams::on_this_thread(leader_index(endpoints)).map(|index| endpoints[index].clone())
+}
+
+pub async fn leader_index(endpoints: &[String]) -> Result<usize, String> {
+    for (index, endpoint) in endpoints.iter().enumerate() {
+        let status: StatusResponse = client::unary(endpoint, client::STATUS, &StatusRequest {}).await?;
+        if status.leader != 0 && status.header.is_some_and(|header| header.member_id == status.leader) {
+            return Ok(index);
         }
-        Err(format!("none of {} is the leader; wait for an election", endpoints.join(",")))
-    })
+    }
+    Err(format!("none of {} is the leader; wait for an election", endpoints.join(",")))
 }
 
 /// Runs a load. Calls `sample` at the start and at the end of the measured time, and returns both results.

@@ -36,6 +36,7 @@ mod go;
 mod kubernetes;
 mod large;
 mod load;
+mod metrics;
 mod moving;
 mod ops;
 mod report;
@@ -59,6 +60,7 @@ usage: lockstep-bench load    [--endpoints HOST:PORT,...] [--leader] [options]
        lockstep-bench compare [--a ETCD] [--b LOCKSTEPD] [options]
        lockstep-bench kubernetes [--a ETCD] [--b LOCKSTEPD] [--only LIST]
        lockstep-bench neighbours [--a ETCD] [--b LOCKSTEPD] [--only LIST]
+       lockstep-bench replicas [--a ETCD] [--b LOCKSTEPD] [--only LIST] [--percent N]
        lockstep-bench worst   [--b LOCKSTEPD] [--keys N] [--tries N]
        lockstep-bench streams [--a ETCD] [--b LOCKSTEPD] [--only LIST]
        lockstep-bench ops     [--a ETCD] [--b LOCKSTEPD] [--quick] [--only LIST]
@@ -118,6 +120,15 @@ neighbours: a light client beside heavy ones; A and B in turn, a fresh cluster e
                        tenants-1,tenants-3 (100 tenants, of which one floods), and costs, which only runs if it is
                        named: the CPU of B with 1,000 tenants, and with an audit log
 
+replicas: what the replicas of B take from three voters, and what they cost them; needs chrt; prints Markdown that says
+whether the goals are held (the exit code says so, too)
+  --a --b --a-name --b-name --dir   as above
+  --only LIST          of watchers (10,000 with their lists, beside A's grpc-proxy), leader (its cost for each replica),
+                       latency (with a distant or frozen replica), loss (lag, and lost writes), recover (with 1 GB)
+  --rounds N           of watchers and leader (2), and of latency (5)   --seconds S: of each measurement (3)
+  --percent N          scales the watchers, objects, rates and the narrow link, for a trial (100)
+  --memory-dir DIR     a tmpfs with 2 GB for the replicas' data, which keeps their fsyncs off the disk (/dev/shm)
+
 worst: searches for the requests of an ordinary user that hold up other clients for longest; prints the worst ten, and
 exits with 1 if others waited for more than 250 ms
   --b --keys --dir     as above
@@ -172,6 +183,7 @@ fn main() -> ExitCode {
         "compare" => compare::main(args),
         "kubernetes" => kubernetes::main(args),
         "neighbours" => kubernetes::neighbours::main(args),
+        "replicas" => kubernetes::replicas::main(args),
         "worst" => worst::main(args),
         "streams" => streams::main(args),
         "ops" => ops::main(args),

@@ -156,6 +156,11 @@ fn middle(figures: &[Figure], of: impl Fn(&Figure) -> f64) -> f64 {
     median(&figures.iter().map(of).collect::<Vec<_>>())
 }
 
+/// Begins a table. `|` separates the names of the columns.
+pub fn print_head(columns: &str) {
+    println!("| {columns} |\n{}|", "| --- ".repeat(columns.split('|').count()));
+}
+
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

@@ -4,11 +4,13 @@
 //! the end of the server's log, instead of waiting forever.
 
 use crate::client;
+use crate::load;
 use crate::streams::on_this_thread;
 use crate::tls;
 use crate::usage;
 use lockstep_proto::etcdserverpb::{
-    MemberAddRequest, MemberAddResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse, PutRequest, PutResponse,
+    RangeRequest, RangeResponse,
 };
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,6 +24,7 @@ use std::time::{Duration, Instant};
 
 /// How long a server may take to start. The limit is generous, because loading ten million revisions takes time.
 const UP_WITHIN: Duration = Duration::from_secs(900);
+const RECOVERY: Duration = Duration::from_secs(30);
 const STOP_WITHIN: Duration = Duration::from_secs(20);
 
 pub struct Cluster {
@@ -86,17 +89,32 @@ impl Cluster {
     }
 
     pub fn add_learner_at(&mut self, ports: Ports, program: &Path, flags: &[&str]) -> Result<Duration, String> {
-        let add = MemberAddRequest { peer_ur_ls: vec![url(ports.advertised)], is_learner: true };
-        on_this_thread(client::unary::<MemberAddResponse>(&self.members[0].client, client::MEMBER_ADD, &add))?;
-        self.peers.push(format!("m{}={}", self.members.len(), url(ports.advertised)));
+        self.announce_learner(ports)?;
         let start = Instant::now();
         self.launch(Command::new(program), ports, "existing", flags)?;
         self.wait_for_reads(true)?;
         Ok(start.elapsed())
     }
 
+    /// Adds a learner to the membership, and returns its id. [`Cluster::launch`] starts it.
+    pub fn announce_learner(&mut self, ports: Ports) -> Result<u64, String> {
+        let add = MemberAddRequest { peer_ur_ls: vec![url(ports.advertised)], is_learner: true };
+        let added: MemberAddResponse =
+            on_this_thread(client::unary(&self.members[0].client, client::MEMBER_ADD, &add))?;
+        self.peers.push(format!("m{}={}", self.members.len(), url(ports.advertised)));
+        Ok(added.member.unwrap_or_default().id)
+    }
+
+    /// Kills the member that was added last, which has this id, and removes it from the membership.
+    pub fn remove_last(&mut self, id: u64) -> Result<(), String> {
+        self.members.pop().iter_mut().for_each(Member::kill);
+        self.peers.pop();
+        let (endpoint, remove) = (&self.members[0].client, MemberRemoveRequest { id });
+        on_this_thread(client::unary::<MemberRemoveResponse>(endpoint, client::MEMBER_REMOVE, &remove)).map(drop)
+    }
+
     /// Starts the next member.
-    fn launch(&mut self, mut command: Command, ports: Ports, state: &str, flags: &[&str]) -> Result<(), String> {
+    pub fn launch(&mut self, mut command: Command, ports: Ports, state: &str, flags: &[&str]) -> Result<(), String> {
         let (number, client, peer) = (self.members.len(), url(ports.client), url(ports.peer));
         let log = self.dir.join(format!("m{number}.log"));
         command
@@ -131,6 +149,11 @@ impl Cluster {
     /// Sends SIGKILL to a member.
     pub fn kill(&mut self, number: usize) {
         let _ = self.members[number].child.kill();
+    }
+
+    /// Ends all members at once. After SIGTERM, a leader would wait seconds for its transfer.
+    pub fn kill_all(&mut self) {
+        self.members.iter_mut().for_each(Member::kill);
     }
 
     pub fn signal(&mut self, number: usize, signal: libc::c_int) {
@@ -186,6 +209,11 @@ impl Cluster {
 
     pub fn endpoints(&self) -> Vec<String> {
         self.members.iter().map(|member| member.client.clone()).collect()
+    }
+
+    /// The number of the member that leads.
+    pub async fn leader(&self) -> Result<usize, String> {
+        load::leader_index(&self.endpoints()).await
     }
 
     pub fn pids(&self) -> Vec<u32> {
@@ -269,6 +297,11 @@ impl Cluster {
 }
 
 impl Member {
+    fn kill(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+
     fn signal(&mut self, signal: libc::c_int) {
         // The id of a process that has been reaped may belong to another one.
         if matches!(self.child.try_wait(), Ok(None)) {
@@ -285,6 +318,17 @@ impl Drop for Cluster {
     }
 }
 
+/// Repeats an attempt for as long as a cluster may take to recover.
+pub fn retry<T>(mut attempt: impl FnMut() -> Result<T, String>) -> Result<T, String> {
+    let deadline = Instant::now() + RECOVERY;
+    loop {
+        match attempt() {
+            Err(_) if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(20)),
+            outcome => return outcome.map_err(|why| format!("after {RECOVERY:?}: {why}")),
+        }
+    }
+}
+
 fn url(port: u16) -> String {
     format!("{}://127.0.0.1:{port}", tls::scheme())
 }
@@ -297,8 +341,7 @@ fn stop(members: &mut [Member]) {
         while matches!(member.child.try_wait(), Ok(None)) && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(10));
         }
-        let _ = member.child.kill();
-        let _ = member.child.wait();
+        member.kill();
     }
 }
 

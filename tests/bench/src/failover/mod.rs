@@ -27,7 +27,7 @@
 
 mod client;
 mod plot;
-mod relay;
+pub mod relay;
 mod rows;
 mod run;
 mod table;

@@ -9,7 +9,7 @@ use super::rows::{AROUND_HUB, Fault, HUB, Links, Row};
 use super::{Contender, Plan};
 use crate::client::{PUT, STATUS, unary};
 use crate::go::GoClient;
-use crate::servers::{Cluster, Ports};
+use crate::servers::{Cluster, Ports, retry};
 use crate::streams::on_this_thread;
 use crate::{load, usage};
 use lockstep_proto::etcdserverpb::{PutRequest, PutResponse, StatusRequest, StatusResponse};
@@ -19,8 +19,6 @@ use std::time::{Duration, Instant};
 
 /// Three for each of at most five members.
 pub const PORTS: usize = 15;
-/// How long a cluster may take to recover before its row is given up.
-const RECOVERY: Duration = Duration::from_secs(30);
 /// The load runs for this long before a fault, and for a random part of it more, which varies the phases of heartbeats
 /// and keep-alives.
 const STEADY_MS: u64 = 700;
@@ -82,8 +80,7 @@ impl<'a> Run<'a> {
             self.cluster.check().and(round).map_err(|why| format!("round {nth}: {why}"))
         };
         let measured = (1..=rounds).map(round).collect();
-        // After SIGTERM, a leader would wait seconds for its transfer.
-        (0..self.cluster.endpoints().len()).for_each(|member| self.cluster.kill(member));
+        self.cluster.kill_all();
         measured
     }
 
@@ -193,14 +190,4 @@ fn keep_busy(threads: usize, time: Duration) {
         }
         sleep(time);
     });
-}
-
-fn retry<T>(mut attempt: impl FnMut() -> Result<T, String>) -> Result<T, String> {
-    let deadline = Instant::now() + RECOVERY;
-    loop {
-        match attempt() {
-            Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(20)),
-            outcome => return outcome.map_err(|why| format!("after {RECOVERY:?}: {why}")),
-        }
-    }
 }

@@ -129,7 +129,7 @@ impl ApiServer {
         self.open_watch(QUIET, 0, false).await.map(QuietWatch)
     }
 
-    async fn open_watch(&self, prefix: &'static str, start_revision: i64, prev_kv: bool) -> Result<Stream, String> {
+    pub async fn open_watch(&self, prefix: &str, start_revision: i64, prev_kv: bool) -> Result<Stream, String> {
         let (key, range_end) = (prefix.into(), all_of(prefix).range_end.to_vec());
         let create = WatchCreateRequest { key, range_end, start_revision, prev_kv, ..Default::default() };
         let mut stream = self.0.stream(client::WATCH).await?;
@@ -138,7 +138,7 @@ impl ApiServer {
         Ok(stream)
     }
 
-    async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, String> {
+    pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, String> {
         self.0.unary(client::RANGE, request).await
     }
 
@@ -168,6 +168,11 @@ impl Resource {
 
     pub fn len(&self) -> usize {
         self.revisions.len()
+    }
+
+    /// The number of acknowledged puts with a higher revision.
+    pub fn puts_after(&self, revision: i64) -> usize {
+        self.puts.borrow().iter().filter(|put| **put > revision).count()
     }
 
     /// Writes each object once, as fast as the store answers.
@@ -202,7 +207,7 @@ impl Resource {
 impl Cache {
     /// Waits for the events of all puts. No write may be under way.
     pub async fn finish(mut self, resource: &Resource) -> Result<(), String> {
-        let expected = resource.puts.borrow().iter().filter(|revision| **revision > self.after_revision).count();
+        let expected = resource.puts_after(self.after_revision);
         let started = Instant::now();
         while self.puts.get() < expected && started.elapsed() < EVENTS_WITHIN {
             if let Ok(ended) = tokio::time::timeout(Duration::from_millis(5), &mut self.task).await {
@@ -238,16 +243,16 @@ impl QuietWatch {
     }
 }
 
-pub fn all_of(prefix: &'static str) -> RangeRequest {
+pub fn all_of(prefix: &str) -> RangeRequest {
     let range_end = format!("{}0", prefix.trim_end_matches('/')).into();
-    RangeRequest { key: prefix.into(), range_end, ..Default::default() }
+    RangeRequest { key: prefix.to_owned().into(), range_end, ..Default::default() }
 }
 
 fn send(stream: &mut Stream, request: RequestUnion) -> Result<(), String> {
     stream.send(frame(&WatchRequest { request_union: Some(request) }).freeze(), false)
 }
 
-async fn next(stream: &mut Stream) -> Result<WatchResponse, String> {
+pub async fn next(stream: &mut Stream) -> Result<WatchResponse, String> {
     let message = stream.message().await?.ok_or("a watch has ended")?;
     match WatchResponse::decode(message).map_err(|why| why.to_string())? {
         WatchResponse { canceled: true, cancel_reason, .. } => Err(format!("a watch was canceled: {cancel_reason}")),

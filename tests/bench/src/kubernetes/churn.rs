@@ -7,14 +7,12 @@ use super::costs::VALUE_BYTES;
 use super::objects::Objects;
 use crate::compare::Side;
 use crate::load::step;
+use crate::metrics::Metrics;
 use crate::streams::{Figures, on_this_thread};
 use futures_util::future::try_join_all;
 use std::cell::Cell;
-use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 const KEYS: usize = 20_000;
 /// After each pause, this many objects are written. The first is deleted, and created again.
@@ -64,11 +62,7 @@ pub fn figures(plan: &Plan, side: &Side) -> Result<Figures, String> {
 }
 
 /// The live data of a member after compression. etcd does not compress, so its pages in use stand in.
-async fn packed_bytes(endpoint: &str) -> io::Result<f64> {
-    let (mut stream, mut page) = (TcpStream::connect(endpoint).await?, String::new());
-    stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n").await?;
-    stream.read_to_string(&mut page).await?;
-    let metric = |name| page.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
-    let names = ["lockstep_store_packed_bytes ", "etcd_mvcc_db_total_size_in_use_in_bytes "];
-    Ok(names.into_iter().find_map(metric).unwrap_or(f64::NAN))
+async fn packed_bytes(endpoint: &str) -> Result<f64, String> {
+    let metrics = Metrics::of(endpoint).await?;
+    metrics.total("lockstep_store_packed_bytes").or_else(|_| metrics.total("etcd_mvcc_db_total_size_in_use_in_bytes"))
 }

@@ -11,6 +11,8 @@
 //! nodes       all kinds together at a fixed rate: how many nodes a store carries
 //! neighbours  a light client beside heavy ones
 //! tenants     the same for tenants, and what they and the audit log cost
+//! traffic     an open loop with a precise timer
+//! replicas    what replicas take from the voters, and cost them
 //! ```
 
 mod api_server;
@@ -22,7 +24,9 @@ mod nodes;
 mod objects;
 mod plot;
 mod quiet;
+pub mod replicas;
 mod tenants;
+mod traffic;
 
 use self::api_server::Resource;
 use self::objects::Objects;
@@ -169,6 +173,14 @@ impl Latencies {
     }
 
     fn p99_ms(&self) -> f64 {
-        self.0.borrow().value_at_quantile(0.99) as f64 / 1e3
+        self.quantile_ms(0.99)
+    }
+
+    fn quantile_ms(&self, quantile: f64) -> f64 {
+        self.0.borrow().value_at_quantile(quantile) as f64 / 1e3
+    }
+
+    fn count(&self) -> usize {
+        self.0.borrow().len() as usize
     }
 }

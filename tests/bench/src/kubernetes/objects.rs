@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-const DEPLOYMENTS: usize = 200;
+pub const DEPLOYMENTS: usize = 200;
 const HEX: &[u8; 16] = b"0123456789abcdef";
 /// A value ends with the time at which its write was due, in this many hexadecimal digits.
 const STAMP_BYTES: usize = 12;
@@ -111,7 +111,12 @@ impl Objects {
 
     /// The order of keys has nothing to do with that of their numbers.
     pub fn key(&self, number: usize) -> Bytes {
-        format!("{}team-{:03}/app-{:016x}", self.prefix, number % DEPLOYMENTS, step(&Cell::new(number as u64))).into()
+        format!("{}app-{:016x}", self.namespace(number), step(&Cell::new(number as u64))).into()
+    }
+
+    /// The prefix of an object's key. Each deployment has a namespace.
+    pub fn namespace(&self, number: usize) -> String {
+        format!("{}team-{:03}/", self.prefix, number % DEPLOYMENTS)
     }
 
     pub fn value(&self, number: usize, due: Instant) -> Bytes {
