@@ -45,7 +45,7 @@ SIM_COMMIT = $(shell git -C "$(CURDIR)" rev-parse --short=12 HEAD 2>/dev/null)
 .DEFAULT_GOAL := help
 # The targets share files, and cargo uses all cores anyway.
 .NOTPARALLEL:
-.PHONY: help run debug-programs build quick lint api test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring test-power fmt docs bench bench-kubernetes bench-neighbours bench-replicas bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-helm check-macos proto fuzz fuzz-check audit clean
+.PHONY: help run debug-programs build quick lint api test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-kubernetes test-monitoring test-power fmt docs bench bench-kubernetes bench-neighbours bench-replicas bench-sweep bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-helm check-macos proto fuzz fuzz-check audit clean
 
 help: ## list the targets
 	@echo "make TARGET"
@@ -184,6 +184,10 @@ bench-neighbours: programs ## compare a light client beside heavy ones, about 15
 bench-replicas: programs ## what replicas save and cost the voters, and a site's loss, about eight minutes (ARGS="--only loss")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench replicas $(ARGS)
+
+bench-sweep: programs ## compare latency and CPU at equal rates, with a plot, about four minutes (ARGS="--fsync 0")
+	$(CARGO) build --release -p lockstep-bench
+	$(BUILT)/release/lockstep-bench sweep $(ARGS)
 
 bench-worst: programs ## search for the requests that hold up other clients most, about five minutes (ARGS="--keys 20000")
 	$(CARGO) build --release -p lockstep-bench

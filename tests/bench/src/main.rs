@@ -61,6 +61,7 @@ usage: lockstep-bench load    [--endpoints HOST:PORT,...] [--leader] [options]
        lockstep-bench kubernetes [--a ETCD] [--b LOCKSTEPD] [--only LIST]
        lockstep-bench neighbours [--a ETCD] [--b LOCKSTEPD] [--only LIST]
        lockstep-bench replicas [--a ETCD] [--b LOCKSTEPD] [--only LIST] [--percent N]
+       lockstep-bench sweep   [--a ETCD] [--b LOCKSTEPD] [--rates LIST] [--fsync LIST]
        lockstep-bench worst   [--b LOCKSTEPD] [--keys N] [--tries N]
        lockstep-bench streams [--a ETCD] [--b LOCKSTEPD] [--only LIST]
        lockstep-bench ops     [--a ETCD] [--b LOCKSTEPD] [--quick] [--only LIST]
@@ -129,6 +130,14 @@ whether the goals are held (the exit code says so, too)
   --percent N          scales the watchers, objects, rates and the narrow link, for a trial (100)
   --memory-dir DIR     a tmpfs with 2 GB for the replicas' data, which keeps their fsyncs off the disk (/dev/shm)
 
+sweep: latency and CPU of three members at rising rates of Kubernetes' requests, in an open loop; prints Markdown, plots
+it, and exits with 1 if B's p50 or p99.9 is above A's at any rate
+  --a --b --a-name --b-name --dir   as above
+  --rates LIST         requests/s (500,1000,2000,4000,8000,16000)   --seconds S: at each (6)
+  --fsync LIST         milliseconds added to each fsync, by strace, both alike (0,2)
+  --nodes N            each has a lease and a pod (2000)
+  --plot FILE          the plot, as SVG (sweep.svg in --dir)
+
 worst: searches for the requests of an ordinary user that hold up other clients for longest; prints the worst ten, and
 exits with 1 if others waited for more than 250 ms
   --b --keys --dir     as above
@@ -184,6 +193,7 @@ fn main() -> ExitCode {
         "kubernetes" => kubernetes::main(args),
         "neighbours" => kubernetes::neighbours::main(args),
         "replicas" => kubernetes::replicas::main(args),
+        "sweep" => kubernetes::sweep::main(args),
         "worst" => worst::main(args),
         "streams" => streams::main(args),
         "ops" => ops::main(args),

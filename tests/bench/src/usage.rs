@@ -82,10 +82,19 @@ pub fn device_bytes(path: &Path) -> Option<u64> {
 
 /// Returns how often each living thread of a process has gone to sleep, by the thread's path.
 pub fn wake_ups(pid: u32) -> BTreeMap<PathBuf, u64> {
+    count_by_thread(pid, &["voluntary_ctxt_switches:"])
+}
+
+/// Like [`wake_ups`], with the preemptions.
+pub fn context_switches(pid: u32) -> BTreeMap<PathBuf, u64> {
+    count_by_thread(pid, &["voluntary_ctxt_switches:", "nonvoluntary_ctxt_switches:"])
+}
+
+fn count_by_thread(pid: u32, fields: &[&str]) -> BTreeMap<PathBuf, u64> {
     let of_thread = |thread: std::fs::DirEntry| {
         let status = std::fs::read_to_string(thread.path().join("status")).ok()?;
-        let count = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?;
-        Some((thread.path(), count.trim().parse().ok()?))
+        let count = |field: &&str| status.lines().find_map(|line| line.strip_prefix(field))?.trim().parse::<u64>().ok();
+        Some((thread.path(), fields.iter().map(count).sum::<Option<u64>>()?))
     };
     std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().filter_map(of_thread).collect()
 }

@@ -13,6 +13,7 @@
 //! tenants     the same for tenants, and what they and the audit log cost
 //! traffic     an open loop with a precise timer
 //! replicas    what replicas take from the voters, and cost them
+//! sweep       latency and CPU at rising rates
 //! ```
 
 mod api_server;
@@ -25,6 +26,7 @@ mod objects;
 mod plot;
 mod quiet;
 pub mod replicas;
+pub mod sweep;
 mod tenants;
 mod traffic;
 
