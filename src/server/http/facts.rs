@@ -1,6 +1,7 @@
 //! What a member tells about itself in both `/status.json` and `/lockstep/recovery`, for `lockstepctl doctor`.
 
 use lockstep_core::member::membership::history::History;
+use lockstep_core::member::membership::replica;
 use lockstep_core::member::repair::check_access;
 use lockstep_host::text::time::unix_ms;
 use serde::Serialize;
@@ -64,5 +65,21 @@ impl Facts {
     pub(crate) fn of_history(history: History) -> Facts {
         let text = (!history.is_unknown()).then(|| history.to_string());
         Facts { history: text, history_began: history.beginning(), ..Facts::default() }
+    }
+}
+
+/// Only the leader knows how far the others are. Any other member knows how far the leader was at its last heartbeat.
+pub(crate) fn lag_entries(node: &Node, id: u64, is_reachable: bool) -> Option<u64> {
+    let raft = node.shown_status();
+    let newest = raft.commit.max(node.cluster.standing().leader_applied);
+    match node.cluster.progress(id).filter(|_| raft.leader == node.member_id) {
+        // It was away before this leader was elected.
+        Some((0, _)) if !is_reachable => None,
+        // A cut-off replica must not look current only because nobody writes.
+        Some((matched, last)) if !is_reachable && matched >= last && replica::is_replica(&node.membership(), id) => {
+            None
+        }
+        Some((matched, last)) => Some(last.saturating_sub(matched)),
+        None => (id == node.member_id && raft.leader != 0).then(|| newest.saturating_sub(raft.applied)),
     }
 }

@@ -34,7 +34,6 @@ use parking_lot::Mutex;
 
 use self::latencies::Latencies;
 use self::report::Report;
-pub(crate) use self::report::lag_entries;
 use crate::http::only;
 use crate::jobs::archive::Archiving;
 use crate::jobs::backups::Backups;

@@ -12,9 +12,9 @@ use super::Status;
 use super::callers::CallersReport;
 use super::latencies::{self, Point, Quantiles};
 use super::problems::{Problem, Severity, problems};
-use crate::http::facts::Facts;
+use crate::http::facts::{Facts, lag_entries};
 use crate::jobs::archive::{Archiving, Health};
-use crate::node::{Clearance, Node};
+use crate::node::Clearance;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::slow_requests::SlowRequest;
 
@@ -275,22 +275,6 @@ impl SlowReport {
 
 /// The time that the latencies cover, in milliseconds.
 pub(super) const COVERED_MS: u64 = latencies::COVERED.as_secs() * 1_000;
-
-/// Only the leader knows how far the others are. Any other member knows how far the leader was at its last heartbeat.
-pub(crate) fn lag_entries(node: &Node, id: u64, is_reachable: bool) -> Option<u64> {
-    let raft = node.shown_status();
-    let newest = raft.commit.max(node.cluster.standing().leader_applied);
-    match node.cluster.progress(id).filter(|_| raft.leader == node.member_id) {
-        // It was away before this leader was elected.
-        Some((0, _)) if !is_reachable => None,
-        // A cut-off replica must not look current only because nobody writes.
-        Some((matched, last)) if !is_reachable && matched >= last && replica::is_replica(&node.membership(), id) => {
-            None
-        }
-        Some((matched, last)) => Some(last.saturating_sub(matched)),
-        None => (id == node.member_id && raft.leader != 0).then(|| newest.saturating_sub(raft.applied)),
-    }
-}
 
 fn name_of_lag<S: Serializer>(lag: &Option<Lag>, out: S) -> Result<S::Ok, S::Error> {
     lag.map(Lag::name).serialize(out)

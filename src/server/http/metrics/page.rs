@@ -8,9 +8,9 @@ use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, IntCounterVec, IntGaugeVec, Opts};
 
+use crate::http::facts::lag_entries;
 use crate::node::{Clearance, Node};
 use crate::peer::{PeerReport, TransferReport, Transport};
-use crate::status::lag_entries;
 use crate::telemetry::metrics::process::{Families, counter, gauge};
 
 /// Metrics of the member's current state.
