@@ -17,15 +17,15 @@ use lockstep_sim::disk::MemDisk;
 use prost::Message;
 
 /// A member's apply state machine, without consensus.
-struct Machine {
+pub(crate) struct Machine {
     disk: Arc<dyn Disk>,
-    applier: Applier,
+    pub applier: Applier,
     backend: Backend,
-    index: u64,
+    pub index: u64,
 }
 
 impl Machine {
-    fn new() -> Machine {
+    pub(crate) fn new() -> Machine {
         Machine::open(Arc::new(MemDisk::new()), 0)
     }
 
@@ -35,7 +35,7 @@ impl Machine {
     }
 
     /// Applies entries. Returns the reason if the member stops.
-    fn apply(&mut self, kind: EntryType, entries: &[Vec<u8>]) -> Option<String> {
+    pub(crate) fn apply(&mut self, kind: EntryType, entries: &[Vec<u8>]) -> Option<String> {
         let entry = |(data, index): (&Vec<u8>, u64)| Entry {
             r#type: Some(kind as i32),
             term: Some(1),
@@ -64,12 +64,12 @@ impl Machine {
         assert_eq!(self.apply(EntryType::EntryConfChange, &[change.encode_to_vec()]), None);
     }
 
-    fn members(&self) -> Arc<Membership> {
+    pub(crate) fn members(&self) -> Arc<Membership> {
         self.applier.membership().clone()
     }
 
     /// Commits the store and opens it again.
-    fn restart(mut self) -> Machine {
+    pub(crate) fn restart(mut self) -> Machine {
         for effect in self.applier.step([Input::Commit]) {
             if let Effect::Commit(batch) = effect {
                 self.backend.commit(&batch).expect("a commit");
@@ -81,7 +81,7 @@ impl Machine {
     }
 }
 
-fn with_id(request: InternalRaftRequest) -> Vec<u8> {
+pub(crate) fn with_id(request: InternalRaftRequest) -> Vec<u8> {
     let header = Some(RequestHeader { id: 7, ..Default::default() });
     InternalRaftRequest { header, ..request }.encode_to_vec()
 }

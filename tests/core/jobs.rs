@@ -15,7 +15,7 @@ use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
 
 /// Those of a leader.
-fn facts() -> Facts {
+pub(crate) fn facts() -> Facts {
     let usage = Usage { size_bytes: 0, revision: 9, compact_revision: 0 };
     let (alarms, tenants, membership, lags, is_disk_full, turn_ttl_s) = Default::default();
     Facts { now: Instant(0), leads: true, usage, alarms, tenants, membership, lags, is_disk_full, turn_ttl_s }
@@ -99,7 +99,7 @@ fn compactors_keep_their_retention() {
     assert_eq!(idle.check(Instant(10_000), 30, true), None, "a revision is compacted once");
 }
 
-fn hashed(hash: u32, compact_revision: i64, revision: i64) -> Hashed {
+pub(crate) fn hashed(hash: u32, compact_revision: i64, revision: i64) -> Hashed {
     Hashed { kv: HashKv { hash, compact_revision, hash_revision: 9 }, revision }
 }
 

@@ -37,6 +37,7 @@ mod promises;
 mod read_errors;
 mod repair;
 mod replays;
+mod replicas;
 mod scenarios;
 mod scripts;
 mod search;

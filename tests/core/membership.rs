@@ -19,7 +19,7 @@ use crate::simulation::played;
 
 const LOCAL: Local = Local { member_id: 1, cluster_id: 0xc1 };
 
-fn member(id: u64) -> Member {
+pub(crate) fn member(id: u64) -> Member {
     Member { id, peer_urls: vec![format!("http://m{id}:2380")], ..Member::default() }
 }
 
@@ -168,7 +168,7 @@ fn show(effect: &Effect) -> String {
 
 /// What member 1 knows while it leads. `peers` has one character for each of the members 2, 3 and so on: `+` is
 /// connected for 5 s, `~` for a little less, and `-` is not connected.
-fn checks<'a>(membership: &'a Membership, peers: &str) -> Checks<'a> {
+pub(crate) fn checks<'a>(membership: &'a Membership, peers: &str) -> Checks<'a> {
     let connected = (2..).zip(peers.chars()).filter(|(_, sign)| *sign != '-');
     let connected_ms = connected.map(|(id, sign)| (id, if sign == '+' { 5_000 } else { 4_999 })).collect();
     Checks { local: 1, leader: 1, membership, connected_ms, strict: true }

@@ -128,6 +128,8 @@ scripts! {
     release_quorum_checked
     removed_by_snapshot
     removed_member
+    replica
+    replica_release
     restart_follower
     restart_points
     restart_torn
