@@ -9,4 +9,5 @@ pub mod peer_codec;
 pub mod peer_oracle;
 pub mod peer_snapshot;
 pub mod queue;
+pub mod replicas;
 pub mod stalls;

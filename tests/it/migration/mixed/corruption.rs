@@ -8,8 +8,9 @@ use lockstep::proto::etcdserverpb::*;
 use tonic::Status;
 
 use super::start::{agree, clients, lead, member_id, mixed, replace, restart};
+use crate::cluster::replicas::add_learner;
 use crate::util::client::Client;
-use crate::util::cluster::{Cluster, Member, STEADY};
+use crate::util::cluster::{Cluster, Kind, Member, STEADY};
 use crate::util::leadership::across_elections;
 use crate::util::oracle::Etcd;
 use crate::util::parallel::at_once;
@@ -197,4 +198,25 @@ fn users_log_in_and_are_changed_while_the_alarm_is_raised() {
     assert_eq!(work(&clients[2]).expect_err("keys are locked").message(), "etcdserver: corrupt cluster");
     clients[2].alarm(alarm(AlarmAction::Deactivate)).expect("no alarm");
     agree(&clients, "after the alarm");
+}
+
+#[test]
+fn a_corrupt_replica_fetches_another_store_and_raises_no_alarm() {
+    let Some(mut cluster) = Cluster::start(Kind::Etcd(Etcd::V37), 1) else { return };
+    cluster.set(0, "key", VALUE);
+    let at = add_learner(&mut cluster, &[]);
+    cluster.members[at].restart();
+    replace(&mut cluster, 0, |_| ());
+    cluster.members[at].add_flags(&["--replica"]);
+    replace(&mut cluster, at, tamper);
+    assert_eq!(cluster.value(at, "key"), Some(OTHER.into()));
+    for i in [0, at] {
+        cluster.members[i].terminate();
+        cluster.members[i].add_flags(Check::Periodic.flags(Etcd::V37));
+        cluster.members[i].restart();
+        cluster.members[i].wait_for_log("finished peer corruption check");
+    }
+    let get = || cluster.client(at).range(RangeRequest { key: "key".into(), ..Default::default() });
+    eventually("the voter's value", || get().is_ok_and(|found| found.kvs[0].value == VALUE));
+    assert_eq!(alarms(&cluster.client(0)), []);
 }
