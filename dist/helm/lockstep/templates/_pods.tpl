@@ -12,10 +12,15 @@ templates, too: `helm upgrade --reuse-values` does not read the new values.yaml.
 {{- if $isJob }}
 {{- $labels = set $labels (print (include "lockstep.fullname" $) "-client") "true" }}{{/* for the network policy */}}
 {{- end }}
+{{- $annotations := $values.podAnnotations | default dict }}
+{{- if eq (last .) "secrets" }}{{/* a mesh's sidecar would keep the job from completing */}}
+{{- $labels = set $labels "sidecar.istio.io/inject" "false" }}
+{{- $annotations = merge (dict "linkerd.io/inject" "disabled") (omit $annotations "sidecar.istio.io/inject") }}
+{{- end }}
 {{- $labels = merge $labels ($values.podLabels | default dict) ($values.commonLabels | default dict) -}}
 metadata:
   labels: {{- toYaml $labels | nindent 4 }}
-  {{- with $values.podAnnotations }}
+  {{- with $annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:

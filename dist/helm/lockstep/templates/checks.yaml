@@ -35,7 +35,7 @@
 {{- if and $replicas $auth.rbac.create (not $auth.peer.secureTransport) }}
 {{- fail "readReplicas needs auth.peer.secureTransport: with users, no replica joins without a peer certificate" }}
 {{- end }}
-{{- if and $replicas (regexMatch "^v?0[.][0-4][.]" (toString .Values.image.tag)) }}
+{{- if and $replicas (regexMatch "^v?0[.][0-4]([.]|$)" (toString .Values.image.tag)) }}
 {{- fail "readReplicas needs an image of 0.5 or later: earlier ones would join as voters" }}
 {{- end }}
 {{- if and .Values.exportToEtcd (or $replicas (include "lockstep.installedReadCount" . | int)) }}

@@ -77,7 +77,7 @@ spec:
   "annotations" $annotations
   "secrets" (last .) }}
 {{- /* Images up to 0.4 lack the command. */}}
-{{- if regexMatch "^v?0[.][0-4][.]" (toString $.Values.image.tag) }}
+{{- if regexMatch "^v?0[.][0-4]([.]|$)" (toString $.Values.image.tag) }}
 {{- $ = set (omit $ "Values") "Values" (set (omit $.Values "image") "image" (omit $.Values.image "tag" "digest")) }}
 {{- end }}
 {{- include "lockstep.pod" (list $ "secrets") }}
