@@ -11,6 +11,7 @@
 mod backlog;
 mod detours;
 mod early;
+mod feed;
 mod forwarded;
 mod handover;
 mod interface;
@@ -32,6 +33,7 @@ use raft::{INVALID_ID, RawNode, ReadOnlyOption, ReadState, StateRole};
 
 use self::detours::Detours;
 use self::early::Early;
+use self::feed::Feed;
 use self::handover::Handover;
 pub use self::handover::{Reason, Yielded};
 pub use self::interface::{Config, Effect, Input, Persist, Proposal, Recovered, SnapshotMeta};
@@ -125,6 +127,7 @@ pub struct Consensus {
     trial: Trial,
     /// As of the last tick. This member may be among them.
     replicas: Vec<u64>,
+    feed: Feed,
     is_damaged: bool,
     stopped: bool,
     /// Why this member has stopped, if the leader's log has shown that.
@@ -233,6 +236,7 @@ impl Consensus {
             search: Search::default(),
             trial: Trial::None,
             replicas: Vec::new(),
+            feed: Feed::default(),
             is_damaged: false,
             stopped: false,
             cause: None,
@@ -268,11 +272,12 @@ impl Consensus {
 
     /// Processes inputs in order and returns the resulting effects, in order.
     pub fn step(&mut self, now: Instant, inputs: impl IntoIterator<Item = Input>) -> Vec<Effect> {
-        let mut effects = Vec::new();
+        let (mut effects, mut has_ticked) = (Vec::new(), false);
         for input in inputs {
             if self.stopped {
                 return effects;
             }
+            has_ticked |= matches!(input, Input::Tick);
             self.take(now, input, &mut effects);
         }
         self.propose(now);
@@ -283,6 +288,7 @@ impl Consensus {
         self.bypass_slow_log(&mut effects);
         self.handle_readies(&mut effects);
         self.pass_early(&mut effects);
+        self.thin_out(has_ticked, &mut effects);
         self.outcomes.follow(&effects);
         // Entries that were applied early may have become durable in this step.
         self.report_applied();

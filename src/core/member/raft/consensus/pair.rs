@@ -29,12 +29,6 @@ impl Consensus {
             && (is_majority() || mutation!(PairIsNoMajority) || mutation!(ReplicaConfirmsRead) && is_learner())
     }
 
-    /// A replica confirms no read, so the round of heartbeats that begins at the message `queued` leaves it out.
-    pub(super) fn spare_replicas(&mut self, queued: usize) {
-        let is_needless = |it: &mut Message| it.msg_type == MessageType::MsgHeartbeat && self.replicas.contains(&it.to);
-        self.node.raft.msgs.extract_if(queued.., is_needless).for_each(drop);
-    }
-
     pub(super) fn answer_read_index(&mut self, request: Message) {
         sometimes!("read index confirmed by the leader and the reader alone");
         let raft = &mut self.node.raft;
