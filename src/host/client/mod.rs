@@ -241,7 +241,7 @@ impl Client {
         self.at(endpoint).call(deadline, Retry::No, DefragmentRequest {}, send).await
     }
 
-    /// The `…_retrying` calls are for `make-mirror`, which has to survive failures of both clusters. They retry
+    /// The `…_retrying` calls are for programs that have to outlast an outage of their cluster. They retry
     /// without a time limit until there is a response, or an error that a retry would not change.
     pub async fn range_retrying(&self, request: RangeRequest) -> Result<RangeResponse, String> {
         self.retry_until_answered(request, async |channel, request| kv(channel).range(request).await).await

@@ -2,15 +2,20 @@
 //!
 //! A side is read at one revision. If that is compacted meanwhile, the remaining pages are read at the newest one, so
 //! each comparison ends. The watch then finds its revision compacted, too, and asks for another comparison.
+//!
+//! Clients may have moved to the destination while the mirror still runs. So only the first comparison, and one after
+//! a proven restore, overwrites everything. Any other one copies what the source has changed, as the watch would have,
+//! and corrects what the mirror itself has written.
 
 use std::cell::Cell;
 
 use bytes::Bytes;
 use lockstep_proto::etcdserverpb::RangeRequest;
+use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
 
 use super::Mirror;
-use super::side::{DENIED, Side};
+use super::side::{DENIED, History, Side};
 use crate::commands::difference::{COMPACTED, FUTURE, Keys, Page, Pair, TOO_LARGE, WRITE_BYTES, says};
 use crate::commands::snapshot::failed;
 use crate::commands::undo::shown;
@@ -22,6 +27,15 @@ const PAGE_KEYS: i64 = 2_000;
 const PAGE_BYTES: i64 = 1 << 20;
 /// `--check` names this many keys.
 const SHOWN_KEYS: u64 = 20;
+/// If the copy has over this many times the source's keys, pruning needs evidence that the source has deleted them.
+const SUSPECT_RATIO: u64 = 10;
+
+/// Keys that a comparison has left as they are.
+#[derive(Default)]
+struct Kept {
+    count: u64,
+    example: Option<String>,
+}
 
 /// Reads all mirrored keys of one side.
 struct Reader<'a> {
@@ -40,10 +54,14 @@ impl Mirror {
     pub(super) fn check(&self) -> Result<(), Failure> {
         let revisions = [self.source.header()?.revision, self.destination.header()?.revision];
         let (source, copy) = (Reader::new(&self.source, revisions[0]), Reader::new(&self.destination, revisions[1]));
+        self.source.reached.set(revisions[0]);
+        self.destination.reached.set(revisions[1]);
         let (mut equal, mut counts, mut text) = (0u64, [0; 3], String::new());
         walk(&source, &copy, |(name, wanted, found)| {
             let (kind, word) = match (wanted, found) {
-                (Some(wanted), Some(found)) if wanted.value == found.value => {
+                (Some(wanted), Some(found))
+                    if wanted.value == found.value && (found.lease == 0 || wanted.lease != 0) =>
+                {
                     equal += 1;
                     return Ok(());
                 }
@@ -60,6 +78,9 @@ impl Mirror {
         if let Some(side) = self.side_in_doubt() {
             return Err(failed(format!("the {} was interrupted during the comparison: run it again", side.name)));
         }
+        if equal == 0 && counts == [0; 3] {
+            say_error("Warning: both sides are empty. Check the endpoints and --prefix.");
+        }
         let [missing, different, surplus] = counts;
         let later = if source.revision.get() == 0 { " and, after a compaction, later ones" } else { "" };
         text += &format!("{equal} keys equal, {missing} missing, {different} different, {surplus} surplus");
@@ -71,56 +92,104 @@ impl Mirror {
     /// so that the watch delivers all later deletions, which need no `--prune`.
     pub(super) fn converge(&mut self) -> Result<(), Failure> {
         self.progress.resume_at(0);
-        self.probe_destination()?;
+        self.destination.refresh()?;
+        let copied = self.source.witnessed().min(self.next - 1);
+        let histories = [&self.source, &self.destination].map(|side| {
+            side.witness.take();
+            side.history.replace(History::Intact)
+        });
+        let overwrites = self.next == 0 || histories.contains(&History::Restored);
+        if overwrites {
+            self.destination.take_over();
+        }
         let mirrored = RangeRequest { revision: self.next - 1, count_only: true, ..self.source.all() };
         let is_readable = self.next > 1 && self.source.range(mirrored).is_ok();
         let revision = if is_readable { self.next - 1 } else { self.source.header()?.revision };
+        self.source.reached.set(revision);
         let source = Reader::new(&self.source, revision);
         let copy = Reader { is_optional: !self.plan.prunes, ..Reader::new(&self.destination, 0) };
-        let (mut batch, mut batch_bytes, mut surplus, mut example) = (Vec::new(), 0, 0u64, None);
+        let (mut batch, mut batch_bytes, mut pruned) = (Vec::new(), 0, 0u64);
+        let (mut surplus, mut foreign) = (Kept::default(), Kept::default());
+        let mut is_wiped = self.was_wiped.then_some(true);
         walk(&source, &copy, |(name, wanted, found)| {
-            if wanted.as_ref().is_some_and(|kv| kv.mod_revision == revision) {
-                self.source.witness.replace(wanted.clone());
+            if wanted.is_none() && (is_wiped.is_none() || source.total.get() == 0) {
+                is_wiped = Some(self.seems_wiped(&source, copy.total.get(), revision, overwrites)?);
             }
-            match (&wanted, found) {
+            let may_prune = self.plan.prunes && is_wiped == Some(false) && self.source.is_intact();
+            let is_new = wanted.as_ref().is_some_and(|kv| kv.mod_revision > copied);
+            let change = self.destination.change(&name, wanted.as_ref().map(|kv| &kv.value));
+            match (&wanted, &found) {
                 // A lease at the destination would delete the key there.
                 (Some(wanted), Some(found)) if wanted.value == found.value && found.lease == 0 => {
                     // etcdctl's count begins with the number of all keys.
                     self.progress.count(usize::from(self.next == 0));
-                    return Ok(());
                 }
-                (None, Some(found)) if !self.may_delete(&source) => {
-                    surplus += 1;
-                    example.get_or_insert_with(|| shown(&found.key));
-                    return Ok(());
+                (None, _) if !may_prune => surplus.add(&change),
+                _ if !(overwrites || is_new || self.destination.owns(found.as_ref())) => foreign.add(&change),
+                _ => {
+                    if batch.len() == self.plan.ops_max || batch_bytes + change.encoded_len() > WRITE_BYTES {
+                        self.flush(&mut batch)?;
+                        batch_bytes = 0;
+                    }
+                    pruned += u64::from(wanted.is_none());
+                    batch_bytes += change.encoded_len();
+                    batch.push(change);
                 }
-                _ => {}
             }
-            let change = self.destination.change(&name, wanted.as_ref().map(|kv| &kv.value));
-            if batch.len() == self.plan.ops_max || batch_bytes + change.encoded_len() > WRITE_BYTES {
-                self.flush(&mut batch)?;
-                batch_bytes = 0;
-            }
-            batch_bytes += change.encoded_len();
-            batch.push(change);
             Ok(())
         })?;
         self.flush(&mut batch)?;
-        if let Some(key) = example.filter(|_| !self.source.is_in_doubt.get()) {
-            let advice = match self.was_empty.get() {
-                true => "The source was empty, so this run does not prune; `del` deletes them",
+        self.was_wiped = is_wiped == Some(true);
+        if self.plan.prunes {
+            say_error(&format!("keys pruned at the destination: {pruned}"));
+        }
+        if self.source.is_intact() {
+            let advice = match self.was_wiped {
+                true => "The source may have lost its data, so this run does not prune; `del` deletes them",
                 false => "They stay; --prune deletes them",
             };
-            say_error(&format!("Warning: keys that only the destination has: {surplus}, such as {key}. {advice}."));
+            surplus.warn("only the destination has", advice);
         }
+        foreign.warn(
+            "others may have changed at the destination",
+            "They stay. If clients have moved there, stop the mirror; a new start without --rev overwrites them",
+        );
         self.next = revision + 1;
         Ok(())
     }
 
-    /// An empty source has probably lost its data, and its first new keys do not disprove that.
-    fn may_delete(&self, source: &Reader<'_>) -> bool {
-        self.was_empty.update(|was| was || source.total.get() == 0);
-        self.plan.prunes && !self.was_empty.get() && !self.source.is_in_doubt.get()
+    /// For `--rev`, which begins without a comparison. Asked for its newest key, etcd would load all keys at once.
+    pub(super) fn find_witness(&self) -> Result<(), Failure> {
+        Reader::new(&self.source, 0).count_updates().map(drop)
+    }
+
+    /// Whether the source is empty, or lacks nearly all of the copy's keys without a sign that it has deleted them.
+    fn seems_wiped(&self, source: &Reader<'_>, copy_keys: u64, revision: i64, is_anew: bool) -> Result<bool, Failure> {
+        let keys = source.total.get();
+        if keys == 0 || keys * SUSPECT_RATIO >= copy_keys {
+            return Ok(keys == 0);
+        }
+        // One revision can delete them all. Then an earlier one has them, unless it is compacted.
+        let had_them = (0..revision.max(1).ilog2() + 1).any(|step| {
+            let earlier = RangeRequest { revision: revision - (1 << step), count_only: true, ..self.source.all() };
+            self.source.range(earlier).is_ok_and(|answer| answer.count as u64 * 2 >= copy_keys)
+        });
+        // The lost keys took a revision each, or at most those that were mirrored. Heartbeats do not count.
+        let needed = ((copy_keys - keys) as i64).min(if is_anew { i64::MAX } else { self.next - 1 });
+        Ok(!had_them && revision - Reader::new(&self.source, revision).count_updates()? < needed)
+    }
+}
+
+impl Kept {
+    fn add(&mut self, change: &KeyValue) {
+        self.count += 1;
+        self.example.get_or_insert_with(|| shown(&change.key));
+    }
+
+    fn warn(&self, which: &str, advice: &str) {
+        if let Some(key) = &self.example {
+            say_error(&format!("Warning: keys that {which}: {}, such as {key}. {advice}.", self.count));
+        }
     }
 }
 
@@ -130,8 +199,16 @@ impl<'a> Reader<'a> {
     }
 
     fn keys(&self) -> Keys<'_> {
-        self.side.begin_comparison();
         Keys::new(self.side.all().key, self.side.prefix.len(), |key| self.page(key))
+    }
+
+    /// Reads all keys, and returns how often they were overwritten.
+    fn count_updates(&self) -> Result<i64, Failure> {
+        let (mut keys, mut none, mut updates) = (self.keys(), Keys::new(Bytes::new(), 0, |_| Ok(Page::default())), 0);
+        while let Some((_, Some(kv), _)) = keys.next_with(&mut none)? {
+            updates += kv.version - 1;
+        }
+        Ok(updates)
     }
 
     fn page(&self, key: Bytes) -> Result<Page, Failure> {
@@ -140,6 +217,7 @@ impl<'a> Reader<'a> {
             let (limit, revision) = (self.limit.get(), self.revision.get());
             match side.range(RangeRequest { key: key.clone(), limit, revision, ..side.all() }) {
                 Ok(page) => {
+                    page.kvs.iter().for_each(|kv| side.remember(kv));
                     let fitting = limit * PAGE_BYTES / page.encoded_len().max(1) as i64;
                     self.limit.set(fitting.clamp(1, PAGE_KEYS.min(2 * limit)));
                     self.total.update(|total| total.max(page.count as u64));
@@ -151,7 +229,7 @@ impl<'a> Reader<'a> {
                 Err(why) if says(&why, TOO_LARGE) && limit > 1 => self.limit.set((limit / 16).max(1)),
                 Err(why) if (says(&why, COMPACTED) || says(&why, FUTURE)) && revision > 0 => self.revision.set(0),
                 Err(why) if says(&why, DENIED) && self.is_optional => {
-                    say_error("Warning: the destination's user may not read the copy, so all keys are written.");
+                    say_error("Warning: the destination's user may not read the copy, so all keys count as missing.");
                     return Ok(Page::default());
                 }
                 Err(why) => return Err(why),

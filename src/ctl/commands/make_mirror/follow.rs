@@ -19,6 +19,7 @@ use tonic::{Code, Request, Status, Streaming};
 
 use super::Mirror;
 use super::codec::{Answer, WatchCodec};
+use super::side::History;
 use crate::client::{block_on, is_transient, stream_error};
 use crate::commands::snapshot::failed;
 use crate::{Failure, say_error};
@@ -37,19 +38,13 @@ impl Mirror {
     /// Follows the source until a comparison is necessary, and returns the reason.
     pub(super) fn follow(&mut self) -> Result<String, Failure> {
         loop {
-            let failures = self.source.failures.get();
             if !self.watch()? {
                 return Ok(format!("the source has compacted revision {}", self.next));
             }
             self.source.header()?;
             if let Some(side) = self.side_in_doubt() {
-                return Ok(format!("the {} may have been restored", side.name));
-            }
-            // The witness says nothing about later revisions, which progress notifications have skipped.
-            if let Some(witness) = self.source.witness.borrow().as_ref()
-                && self.source.failures.get() != failures
-            {
-                self.next = witness.mod_revision + 1;
+                let was = if side.history.get() == History::Restored { "was" } else { "may have been" };
+                return Ok(format!("the {} {was} restored", side.name));
             }
         }
     }
@@ -148,8 +143,8 @@ impl Mirror {
     fn complete(&mut self, revision: i64, pending: &mut Pending) -> Result<(), Failure> {
         self.flush(&mut pending.changes)?;
         self.next = self.next.max(revision + 1);
-        if pending.last_event.is_some() {
-            self.source.witness.replace(pending.last_event.take());
+        if let Some(last) = pending.last_event.take() {
+            self.source.remember(&last);
         }
         self.publish();
         Ok(())

@@ -5,7 +5,7 @@
 //! destination, the write is repeated: this changes no values there, but may add revisions.
 //!
 //! ```text
-//! side     requests to one cluster, and whether it was restored
+//! side     requests to one cluster, whether it was restored, and which revisions the mirror wrote
 //! compare  writes the difference, or prints it for `--check`
 //! follow   copies the events of the watch
 //! codec    decodes them one at a time
@@ -16,7 +16,6 @@ mod compare;
 mod follow;
 mod side;
 
-use std::cell::Cell;
 use std::io::IsTerminal;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -80,8 +79,8 @@ struct Mirror {
     progress: Arc<Progress>,
     /// The first revision that has not been copied; 0 before the first comparison.
     next: i64,
-    /// Whether a comparison has found keys at the destination, and none at the source.
-    was_empty: Cell<bool>,
+    /// Whether a comparison has found that the source has probably lost its data. New keys do not disprove that.
+    was_wiped: bool,
 }
 
 #[derive(Default)]
@@ -109,10 +108,11 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     let mut mirror = Mirror {
         source: Side::new(source, "source", &plan.prefix, !plan.only_checks),
         destination: Side::new(destination, "destination", &plan.dest_prefix, !plan.only_checks),
-        next: plan.from,
+        // At an old revision, the source lacks keys that both sides have now.
+        next: if plan.prunes { 0 } else { plan.from },
         plan,
         progress: Arc::default(),
-        was_empty: Cell::new(false),
+        was_wiped: false,
     };
     if mirror.plan.only_checks {
         return mirror.connect().and_then(|()| mirror.check());
@@ -160,7 +160,10 @@ impl Mirror {
         let mut has_compared = from == 0 || self.plan.prunes;
         if has_compared {
             self.converge()?;
-        } else if newest < from - 1 {
+        } else {
+            self.find_witness()?;
+        }
+        if !has_compared && newest < from - 1 {
             say_error(&format!(
                 "Warning: the source is only at revision {newest}, and its changes before --rev={from} will be \
                  skipped. If it was restored, mirror it again without --rev."
@@ -214,7 +217,7 @@ impl Mirror {
     }
 
     fn side_in_doubt(&self) -> Option<&Side> {
-        [&self.source, &self.destination].into_iter().find(|side| side.is_in_doubt.get())
+        [&self.source, &self.destination].into_iter().find(|side| !side.is_intact())
     }
 
     fn flush(&self, changes: &mut Vec<KeyValue>) -> Result<(), Failure> {
@@ -225,6 +228,7 @@ impl Mirror {
     }
 
     fn publish(&self) {
+        self.source.reached.set(self.next - 1);
         self.progress.resume_at(if self.side_in_doubt().is_some() { 0 } else { self.next });
     }
 }

@@ -1,15 +1,21 @@
 //! The source or the destination of a mirror: requests that outlast an outage, and the detection of a restore.
 //!
 //! A restored cluster uses old revisions for new changes, and may have passed its old revision when the mirror
-//! reconnects. So each side remembers the last mirrored change, its *witness*, and looks for it in the history after
-//! each failure. If it is not found, for whatever reason, the side is *in doubt* until the next comparison.
+//! reconnects. So each side remembers the newest change that the mirror has seen, its *witness*, and looks for it
+//! after each failure. A history that contradicts the witness proves a restore. If the witness is compacted, or older
+//! than the revision that the mirror has reached, the side is only *in doubt*.
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use lockstep_host::client::{Channel, kv};
-use lockstep_proto::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest};
+use lockstep_host::client::{Channel, kv, maintenance};
+use lockstep_proto::etcdserverpb::response_op::Response::ResponseDeleteRange;
+use lockstep_proto::etcdserverpb::{
+    RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, StatusRequest, TxnRequest, TxnResponse,
+};
 use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
 use tokio::time::{Instant, sleep};
@@ -27,6 +33,16 @@ const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
 const LOGINS_MAX: u32 = 3;
 /// A larger response with several keys is dropped unread.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
+/// Older runs of the mirror's revisions are forgotten, and count as written by others.
+const RUNS_MAX: usize = 1 << 16;
+
+/// What is known about a side's history since the last comparison began.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum History {
+    Intact,
+    InDoubt,
+    Restored,
+}
 
 pub(super) struct Side {
     pub client: Client,
@@ -34,13 +50,17 @@ pub(super) struct Side {
     pub prefix: Bytes,
     /// A deletion has version 0, as in a watch event.
     pub witness: RefCell<Option<KeyValue>>,
-    pub is_in_doubt: Cell<bool>,
+    pub history: Cell<History>,
+    /// The mirror relies on the history up to this revision.
+    pub reached: Cell<i64>,
     /// The number of times that the connection was given up.
     pub failures: Cell<u64>,
     /// Whether requests wait for the cluster without a time limit.
     is_patient: bool,
-    was_compared: Cell<bool>,
-    is_verified: Cell<bool>,
+    /// The revisions that the mirror has written or may overwrite, as ascending runs.
+    own: RefCell<VecDeque<Range<i64>>>,
+    /// The revision at which the connection was given up, until the history has been verified.
+    lost_at: Cell<Option<i64>>,
     last_header: Cell<Option<ResponseHeader>>,
     last_warning: RefCell<String>,
 }
@@ -52,11 +72,12 @@ impl Side {
             name,
             prefix: Bytes::copy_from_slice(prefix),
             witness: RefCell::default(),
-            is_in_doubt: Cell::new(false),
+            history: Cell::new(History::Intact),
+            reached: Cell::new(0),
             failures: Cell::new(0),
             is_patient,
-            was_compared: Cell::new(false),
-            is_verified: Cell::new(true),
+            own: RefCell::default(),
+            lost_at: Cell::default(),
             last_header: Cell::default(),
             last_warning: RefCell::default(),
         }
@@ -94,30 +115,71 @@ impl Side {
         let Some(last) = changes.last() else { return Ok(()) };
         let op = |kv: &KeyValue| RequestOp { request: Some(operation(&kv.key, (kv.version > 0).then_some(kv))) };
         let request = TxnRequest { success: changes.iter().map(op).collect(), ..Default::default() };
-        let header = match self.repeat(|| self.once(&request, async |to, txn| kv(to).txn(txn).await)) {
+        let (before, failures) = (self.revision(), self.failures.get());
+        let (header, made) = match self.txn(&request) {
             Err(failure) if says(&failure, TOO_LARGE) && changes.len() > 1 => {
                 return changes.chunks(changes.len().div_ceil(2)).try_for_each(|half| self.write(half));
             }
             Err(failure) if says(&failure, TOO_LARGE) && last.version > 0 => {
-                self.repeat(|| self.once(&put_of(last), async |to, put| kv(to).put(put).await))?.header
+                (self.repeat(|| self.once(&put_of(last), async |to, put| kv(to).put(put).await))?.header, Some(last))
             }
-            answer => answer?.header,
+            Err(failure) => return Err(failure),
+            Ok(answer) => {
+                let is_idle = |op: &ResponseOp| matches!(&op.response, Some(ResponseDeleteRange(d)) if d.deleted == 0);
+                (answer.header, changes.iter().zip(&answer.responses).rfind(|(_, op)| !is_idle(op)).map(|(kv, _)| kv))
+            }
         };
         self.observe(header)?;
-        self.witness.replace(Some(KeyValue { mod_revision: header.unwrap_or_default().revision, ..last.clone() }));
+        let revision = self.revision();
+        // Attempts without an answer may have made revisions, too.
+        for mod_revision in (before + 1..=revision).take((self.failures.get() - failures) as usize) {
+            let attempt = KeyValue { mod_revision, ..last.clone() };
+            if self.repeat(|| self.has(&attempt)).unwrap_or(false) {
+                self.record(&attempt);
+            }
+        }
+        if let Some(made) = made {
+            self.record(&KeyValue { mod_revision: revision, ..made.clone() });
+        }
         Ok(())
     }
 
-    /// A comparison relies on nothing that was mirrored before.
-    pub(super) fn begin_comparison(&self) {
-        self.witness.take();
-        self.is_in_doubt.set(false);
-        self.was_compared.set(true);
+    /// Reads the newest revision with an empty txn, which needs no permission.
+    pub(super) fn refresh(&self) -> Result<(), Failure> {
+        self.observe(self.txn(&TxnRequest::default())?.header)
+    }
+
+    /// Lets the mirror overwrite all that has been written so far.
+    pub(super) fn take_over(&self) {
+        self.own.replace(std::iter::once(0..self.revision() + 1).collect());
+    }
+
+    /// Whether no other client can have left a key in this state. Any of their revisions may have deleted a key.
+    pub(super) fn owns(&self, found: Option<&KeyValue>) -> bool {
+        let (first, last) = found.map_or((0, self.revision()), |kv| (kv.mod_revision, kv.mod_revision));
+        let own = self.own.borrow();
+        own.get(own.partition_point(|run| run.end <= last)).is_some_and(|run| run.start <= first)
+    }
+
+    /// Keeps the newest change as the witness.
+    pub(super) fn remember(&self, change: &KeyValue) {
+        if change.mod_revision > self.witnessed() {
+            self.witness.replace(Some(change.clone()));
+        }
+    }
+
+    /// The revision of the witness, or of an empty store.
+    pub(super) fn witnessed(&self) -> i64 {
+        self.witness.borrow().as_ref().map_or(1, |kv| kv.mod_revision)
+    }
+
+    pub(super) fn is_intact(&self) -> bool {
+        self.history.get() == History::Intact
     }
 
     /// Gives up the connection. The next request prefers another member, and first looks for the witness.
     pub(super) fn disconnect(&self) {
-        self.is_verified.set(false);
+        self.lost_at.update(|at| at.or(self.last_header.get().map(|header| header.revision)));
         self.failures.update(|count| count + 1);
         self.client.switch_endpoint();
         block_on(async { sleep(RETRY_PAUSE).await });
@@ -127,20 +189,40 @@ impl Side {
         self.client.deadline().max(Instant::now() + if self.is_patient { ATTEMPT_LIMIT } else { Duration::ZERO })
     }
 
+    fn revision(&self) -> i64 {
+        self.last_header.get().unwrap_or_default().revision
+    }
+
+    fn record(&self, written: &KeyValue) {
+        self.remember(written);
+        let (mut own, revision) = (self.own.borrow_mut(), written.mod_revision);
+        match own.back_mut() {
+            Some(run) if run.end >= revision => run.end = revision + 1,
+            _ => own.push_back(revision..revision + 1),
+        }
+        if own.len() == RUNS_MAX {
+            own.pop_front();
+        }
+    }
+
+    fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Failure> {
+        self.repeat(|| self.once(request, async |to, txn| kv(to).txn(txn).await))
+    }
+
     fn repeat<A>(&self, attempt: impl Fn() -> Result<Option<A>, Failure>) -> Result<A, Failure> {
         let deadline = if self.is_patient { never() } else { self.client.deadline() };
         while Instant::now() < deadline {
-            if !self.is_verified.get() {
-                let is_intact = match self.has_witness() {
+            if let Some(lost_at) = self.lost_at.get() {
+                let history = match self.verify(lost_at) {
                     Ok(None) => continue,
-                    Ok(Some(is_found)) => is_found,
-                    Err(failure) if says(&failure, COMPACTED) || says(&failure, FUTURE) => false,
+                    Ok(Some(history)) => history,
+                    Err(failure) if says(&failure, FUTURE) => History::Restored,
                     // A user who may only write has just the revisions of its writes to go by.
-                    Err(failure) if says(&failure, DENIED) => true,
+                    Err(failure) if says(&failure, DENIED) => History::Intact,
                     Err(failure) => return Err(failure),
                 };
-                self.is_in_doubt.update(|was| was || !is_intact);
-                self.is_verified.set(true);
+                self.history.update(|was| was.max(history));
+                self.lost_at.take();
             }
             if let Some(answer) = attempt()? {
                 return Ok(answer);
@@ -150,24 +232,44 @@ impl Side {
     }
 
     /// `None` if the connection has failed again.
-    fn has_witness(&self) -> Result<Option<bool>, Failure> {
-        let read = |key: &Bytes, revision| {
-            let answer = self.range_once(&RangeRequest { key: key.clone(), revision, ..Default::default() })?;
-            Ok::<_, Failure>(answer.map(|mut answer| answer.kvs.pop()))
-        };
-        // This read shows the cluster's ID even if the witness has been compacted.
-        if read(&self.all().key, 0)?.is_none() {
-            return Ok(None);
-        }
-        let Some(KeyValue { key, value, mod_revision, version, .. }) = self.witness.borrow().clone() else {
-            return Ok(Some(!self.was_compared.get()));
-        };
-        Ok(match read(&key, mod_revision)? {
-            Some(None) if version == 0 => read(&key, mod_revision - 1)?.map(|before| before.is_some()),
-            found => {
-                found.map(|kv| version > 0 && kv.is_some_and(|kv| (kv.mod_revision, kv.value) == (mod_revision, value)))
+    fn verify(&self, lost_at: i64) -> Result<Option<History>, Failure> {
+        let witness = self.witness.borrow().clone();
+        let key = witness.as_ref().map_or(self.all().key, |kv| kv.key.clone());
+        let Some(newest) = self.read(&key, 0)? else { return Ok(None) };
+        // A log entry makes at most one revision, so only `--bump-revision` adds twice as many as the log has.
+        match self.once(&StatusRequest {}, async |to, status| maintenance(to).status(status).await) {
+            Ok(None) => return Ok(None),
+            Ok(Some(status)) if (1..(self.revision() - lost_at) / 2).contains(&(status.raft_index as i64)) => {
+                return Ok(Some(History::Restored));
             }
+            // Not every user may ask for the status.
+            _ => {}
+        }
+        let is_found = match (witness, newest) {
+            (None, _) => Some(true),
+            (Some(witness), Some(kv)) if kv.mod_revision <= witness.mod_revision => Some(is_same(&witness, &kv)),
+            (Some(witness), _) => match self.has(&witness) {
+                Err(failure) if says(&failure, COMPACTED) => return Ok(Some(History::InDoubt)),
+                answer => answer?,
+            },
+        };
+        let at_best = if self.witnessed() < self.reached.get() { History::InDoubt } else { History::Intact };
+        Ok(is_found.map(|is_found| if is_found { at_best } else { History::Restored }))
+    }
+
+    /// Whether the history has this change. `None` if the connection has failed.
+    fn has(&self, change: &KeyValue) -> Result<Option<bool>, Failure> {
+        Ok(match self.read(&change.key, change.mod_revision)? {
+            Some(None) if change.version == 0 => {
+                self.read(&change.key, change.mod_revision - 1)?.map(|kv| kv.is_some())
+            }
+            found => found.map(|kv| kv.is_some_and(|kv| is_same(change, &kv))),
         })
+    }
+
+    fn read(&self, key: &Bytes, revision: i64) -> Result<Option<Option<KeyValue>>, Failure> {
+        let answer = self.range_once(&RangeRequest { key: key.clone(), revision, ..Default::default() })?;
+        Ok(answer.map(|mut answer| answer.kvs.pop()))
     }
 
     fn range_once(&self, request: &RangeRequest) -> Result<Option<RangeResponse>, Failure> {
@@ -215,7 +317,9 @@ impl Side {
     fn observe(&self, header: Option<ResponseHeader>) -> Result<(), Failure> {
         let Some(now) = header else { return Ok(()) };
         let before = self.last_header.get().unwrap_or(now);
-        self.is_in_doubt.update(|was| was || now.revision < before.revision || now.cluster_id != before.cluster_id);
+        if now.revision < before.revision || now.cluster_id != before.cluster_id {
+            self.history.set(History::Restored);
+        }
         if now.cluster_id == before.cluster_id {
             self.last_header.set(header);
             return Ok(());
@@ -226,4 +330,10 @@ impl Side {
             self.name, before.cluster_id, now.cluster_id
         )))
     }
+}
+
+/// Of its own puts, the mirror knows neither the version nor the create revision.
+fn is_same(change: &KeyValue, found: &KeyValue) -> bool {
+    let is_own_put = change.version > 0 && change.create_revision == 0;
+    change == found || is_own_put && (change.mod_revision, &change.value) == (found.mod_revision, &found.value)
 }

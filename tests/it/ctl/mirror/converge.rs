@@ -5,10 +5,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use lockstep::proto::etcdserverpb::request_op::Request;
-use lockstep::proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
+use lockstep::proto::etcdserverpb::{LeaseGrantRequest, RangeRequest, RequestOp, TxnRequest};
 
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
+use crate::util::metrics::Page;
 use crate::util::oracle::Etcd;
 use crate::util::process::{self, Process};
 use crate::util::request::{get_all, put};
@@ -56,6 +57,13 @@ impl Sites {
                 "ends" => assert_eq!(self.mirror().wait_end().code(), rest.parse().ok(), "{script}"),
                 "equal" => eventually(script, || self.pairs(0).eq(self.pairs(1))),
                 "has" => eventually(script, || self.sides[side].value(0, rest).is_some()),
+                "holds" => {
+                    let pairs = self.pairs(side).map(|(key, value)| [key, value].join(&b'='));
+                    assert_eq!(String::from_utf8_lossy(&Vec::from_iter(pairs).join(&b' ')), rest, "{script}");
+                }
+                "watched" => eventually(script, || {
+                    Page::of(&self.sides[0].members[0].metrics_url()).value("etcd_debugging_mvcc_watcher_total") > 0.0
+                }),
                 "fill" => self.fill(side, rest),
                 "restart" => self.sides[side].members[0].restart(),
                 "compact" => self.ctl(side, &format!("compaction {}", Ctl::of(&self.sides[side]).revision())),
@@ -148,6 +156,11 @@ fn a_restored_source_is_compared_again() {
         "save; start --prune; put c 1; equal; pause; restore; put d 1; put e 1; resume; equal",
         "save; start; equal; del a; equal; pause; restore; put d 1; put e 1; resume; equal",
         "save; start --prune; put c 1; equal; restore --bump-revision 1000 --mark-compacted; equal",
+        // The last change has the same revision and value in both histories.
+        "save; start; put b 2; put a 1; put a 3; equal; pause; restore; put c 1; put d 1; put a 3; resume; equal",
+        "save; put c 1; start --rev 5; watched; pause; restore; put d 1; put e 1; resume; equal",
+        // A compaction hides the proof.
+        "save; start --prune; del a; put c 1; equal; pause; restore; put d 1; put e 1; put f 1; compact; resume; equal",
     ]);
 }
 
@@ -156,8 +169,23 @@ fn a_restored_destination_is_compared_again() {
     check(&[
         "copy save; start; equal; copy restore; equal",
         "copy save; start --prune; equal; pause; copy restore; copy put x 1; copy put y 1; put c 1; resume; equal",
+        "copy save; start; watched; copy restore --bump-revision 1000 --mark-compacted; equal",
         // A restart alone costs no comparison, and loses no deletion.
         "start; equal; put c 1; equal; pause; restart; copy restart; del a; resume; equal; never comparing",
+    ]);
+}
+
+#[test]
+fn only_a_proven_restore_undoes_the_writes_of_others() {
+    let moved = "start --prune; watched; copy del a; copy put b 2; copy put x 2";
+    let kept = "says others may have changed at the destination: 3; put z 1; copy has z; copy holds b=2 x=2 z=1";
+    check(&[
+        &format!("{moved}; copy compact; copy restart; {kept}"),
+        &format!("put c 1; del c; {moved}; restart; {kept}"),
+        // The mirror still prunes what it has written itself.
+        &format!("{moved}; put c 1; copy has c; pause; restart; del c; put z 1; compact; resume; {kept}"),
+        // The mirror's deletion finds no key, so it is no witness.
+        &format!("{moved}; del a; copy restart; put z 1; copy has z; restart; put y 1; copy has y; never was restored"),
     ]);
 }
 
@@ -165,7 +193,16 @@ fn a_restored_destination_is_compared_again() {
 fn pruning_needs_the_flag_and_a_credible_source() {
     check(&[
         "copy put x 1; start; says has: 1, such as x. They stay; copy has x; kill; start --prune; equal",
-        "start --prune; equal; wipe; says was empty; put c 1; copy has c; wipe; put z 1; copy has z; copy has a",
+        // The heartbeat `h0` makes more revisions than keys were lost.
+        &format!(
+            "fill k 9 1; start --prune; equal; pause; wipe; put h0 1; resume; says lost its data; kill; {}\
+             start --prune; says lost its data; copy has a",
+            "fill h 1 1; ".repeat(12)
+        ),
+        "fill k 300 1; start; equal; kill; del k --prefix; start --prune; says pruned at the destination: 300; equal",
+        "fill k 300 1; start --prune; watched; pause; restart; del k --prefix; put c 1; compact; resume; equal",
+        "start; equal; kill; start --prune --rev 3; says pruned at the destination: 0; never Warning",
+        "start --prune; equal; wipe; says lost its data; put c 1; copy has c; wipe; put z 1; copy has z; copy has a",
         "save; start --prune; put c 1; equal; restore --initial-cluster-token=other; ends 1; says ID has changed; \
          never resumes; copy has c",
         "copy put n 1; copy put m/x 1; copy put z 1; start --prune --prefix a --dest-prefix m/; copy has m/; \
@@ -177,6 +214,8 @@ fn pruning_needs_the_flag_and_a_credible_source() {
 fn a_check_names_each_kind_of_difference() {
     let mut sites = Sites::lockstep();
     sites.run("put s/a 1; put s/b 1; put s/c 1; copy put to/b 2; copy put to/c 1; copy put to/d 1");
+    let lease = sites.sides[1].client(0).lease_grant(LeaseGrantRequest { ttl: 600, id: 0 }).unwrap().id;
+    sites.run(&format!("put leased 1; copy put leased 1 --lease {lease:x}"));
     let [own, other] = sites.sides.each_ref().map(Cluster::endpoints);
     for (to, flags, code, says) in [
         (
@@ -187,6 +226,8 @@ fn a_check_names_each_kind_of_difference() {
         ),
         (&other, "--check --prefix s/c --dest-prefix to/c", 0, "1 keys equal, 0 missing, 0 different, 0 surplus"),
         (&other, "--check --prefix s/d --dest-prefix to/d", 1, "1 surplus"),
+        (&other, "--check --prefix leased", 1, "different leased"),
+        (&other, "--check --prefix typo", 0, "both sides are empty"),
         (&other, "--check --prune", 128, "without --prune"),
         (&own, "--check --prefix s/a --dest-prefix s/b", 0, "1 keys equal"),
         (&own, "--check", 128, "one cluster"),
