@@ -3,6 +3,7 @@
 use lockstep_host::golang::{parse_id, quote};
 use lockstep_proto::etcdserverpb::{Member, MemberAddRequest, MemberUpdateRequest};
 
+use super::replicas;
 use crate::client::Client;
 use crate::flags::{Flag, Kind, flag};
 use crate::printer::Format;
@@ -11,6 +12,7 @@ use crate::{Context, Failure, code, emit};
 pub static ADD_FLAGS: &[Flag] = &[
     flag("peer-urls", Kind::Text, "", "comma-separated peer URLs of the new member"),
     flag("learner", Kind::Bool, "false", "add it as a learner, which has no vote"),
+    flag("replica", Kind::Bool, "false", "add it as a replica: a learner that serves all clients, and stays a learner"),
 ];
 pub static UPDATE_FLAGS: &[Flag] = &[flag("peer-urls", Kind::Text, "", "comma-separated new peer URLs of the member")];
 pub static LIST_FLAGS: &[Flag] =
@@ -36,11 +38,18 @@ pub fn add(context: &mut Context) -> Result<(), Failure> {
     let given = peer_urls(context)?;
     let client = Client::open(context)?;
     let peer_ur_ls = check_urls(&given)?;
-    let response = client.member_add(MemberAddRequest { peer_ur_ls, is_learner: context.flags.bool("learner") })?;
+    let is_replica = context.flags.bool("replica");
+    let response = match is_replica {
+        true => replicas::add(&client, peer_ur_ls)?,
+        false => client.member_add(MemberAddRequest { peer_ur_ls, is_learner: context.flags.bool("learner") })?,
+    };
     context.printer.member_add(&response)?;
     if context.printer.format == Format::Simple {
         let id = response.member.map(|member| member.id).unwrap_or_default();
         emit(start_settings(&response.members, id, &String::from_utf8_lossy(&name), &given).as_bytes());
+        if is_replica {
+            emit(replicas::SETTING.as_bytes());
+        }
     }
     Ok(())
 }

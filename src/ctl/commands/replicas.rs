@@ -1,10 +1,16 @@
 //! Which learners are replicas. A member that knows of any says so in the metadata of its member list.
 
 use lockstep_host::client::{Retry, cluster};
-use lockstep_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
+use lockstep_proto::etcdserverpb::{MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse};
 use tokio::time::Instant;
+use tonic::metadata::MetadataValue;
 
-use crate::client::Client;
+use super::snapshot::failed;
+use crate::Failure;
+use crate::client::{Client, block_on};
+
+/// Follows the other settings of a new replica.
+pub(super) const SETTING: &str = "ETCD_REPLICA=\"true\"\n";
 
 /// An etcd and an earlier release know of none.
 #[derive(Default)]
@@ -24,4 +30,15 @@ pub(super) async fn list(client: &Client, deadline: Instant) -> Result<(MemberLi
         Ok(response.map(|list| (list, replicas)))
     };
     client.call(deadline, Retry::No, MemberListRequest { linearizable: false }, ask).await
+}
+
+/// An etcd and an earlier release add an ordinary learner, whose role is known from its first start on.
+pub(super) fn add(client: &Client, peer_ur_ls: Vec<String>) -> Result<MemberAddResponse, Failure> {
+    let send = async |channel, request| {
+        let mut request = tonic::Request::new(request);
+        request.metadata_mut().insert("lockstep-replica", MetadataValue::from_static("true"));
+        cluster(channel).member_add(request).await
+    };
+    let request = MemberAddRequest { peer_ur_ls, is_learner: true };
+    block_on(client.call(client.deadline(), Retry::No, request, send)).map_err(failed)
 }

@@ -24,11 +24,12 @@ type Answer<T> = Result<Response<T>, Status>;
 impl cluster_server::Cluster for Cluster {
     async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> Answer<pb::MemberAddResponse> {
         let change = async |_| {
+            let is_replica = request.metadata().get("lockstep-replica").is_some_and(|value| value == "true");
             let request = request.get_ref();
             let peer_urls = urls(&request.peer_ur_ls)?;
             let member = self.reconfigure.newcomer(peer_urls, request.is_learner);
             let added = member.to_pb();
-            let members = self.reconfigure.add(member).await.map_err(status)?;
+            let members = self.reconfigure.add_as(member, is_replica && request.is_learner).await.map_err(status)?;
             Ok(Response::new(pb::MemberAddResponse {
                 header: self.node.header(0),
                 member: Some(added),

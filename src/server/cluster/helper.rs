@@ -188,7 +188,7 @@ impl Aid {
                 urls.join(",")
             );
             let mut entry = node.telemetry.audit.begin(who(plea), plea.help.path(), || what.clone());
-            let changed = self.reconfigure.change(change.clone()).await;
+            let changed = self.reconfigure.change_as(change.clone(), applicant.is_replica && !is_removal).await;
             entry.end(None, changed.as_ref().map_or_else(|error| error.message(), |_| audit::OK));
             changed.map_err(|error| format!("it cannot {what} yet: {error}"))?;
             self.core.changed(node.now(), applicant, &change);

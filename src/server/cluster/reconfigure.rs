@@ -61,8 +61,14 @@ impl Reconfigure {
     }
 
     pub async fn add(&self, member: Member) -> Members {
-        let max_learners = Some(replica::learner_limit(&self.node.membership(), self.max_learners));
-        self.change(Change::Add { member, max_learners }).await
+        self.add_as(member, false).await
+    }
+
+    pub(crate) async fn add_as(&self, member: Member, is_replica: bool) -> Members {
+        let membership = self.node.membership();
+        let replicas = replica::ids(&membership).len() + usize::from(is_replica);
+        let max_learners = Some(replica::limit_with(&membership, self.max_learners, replicas));
+        self.change_as(Change::Add { member, max_learners }, is_replica).await
     }
 
     pub async fn remove(&self, id: u64) -> Members {
@@ -224,7 +230,11 @@ impl Reconfigure {
         })
     }
 
-    pub(super) async fn change(&self, change: Change) -> Members {
+    async fn change(&self, change: Change) -> Members {
+        self.change_as(change, false).await
+    }
+
+    pub(super) async fn change_as(&self, change: Change, adds_replica: bool) -> Members {
         let checked = self.check(|mut checks| {
             if let Change::Remove { id } = change {
                 let voters = Vec::from_iter(checks.membership.voters().map(|voter| voter.id));
@@ -234,7 +244,10 @@ impl Reconfigure {
             checks.change(&change)
         });
         checked.map_err(|refusal| self.refuse(&change, refusal))?;
-        let proposal = change.to_conf_change();
+        let mut proposal = change.to_conf_change();
+        if adds_replica {
+            replica::mark(&mut proposal);
+        }
         let (kind, id) = (proposal.r#type(), change.id());
         let changed = self.node.propose_conf_change(proposal).await;
         if changed != Err(EtcdError::Timeout) {

@@ -172,7 +172,7 @@ pub const SECTIONS: &[Section] = &[
         flag("bootstrap-beside-archive", Bool, "true", Works, "Lockstep only: if false, an empty cluster starts only if its archive has no data. Members exit otherwise, or with --auto-rejoin wait for a restore."),
         flag("max-learners", Int, "1", Works, "Maximum number of learners in the cluster, without its replicas. Set the same value on all members."),
         flag("auto-promote-learners", Bool, "false", Works, "Lockstep only: the leader promotes a running learner once it has 90 % of the leader's log; checked every second."),
-        flag("replica", Bool, "false", Works, "Lockstep only: this learner serves all requests, and is never promoted automatically. Add it with `member add --learner`, or by --auto-rejoin. Implies --initial-cluster-state=existing."),
+        flag("replica", Bool, "false", Works, "Lockstep only: this learner serves all requests, and is never promoted automatically. Add it with `member add --replica`, or by --auto-rejoin. Implies --initial-cluster-state=existing."),
         flag("leader-priority", Uint, "0", Works, "Lockstep only: the leadership moves to a voter with a higher priority, once that voter has kept up for five election timeouts."),
         flag("auto-compaction-retention", Text, "0", Works, "History to keep: a duration (a plain number means hours) or a number of revisions (0: keep all)."),
         flag("auto-compaction-mode", Text, "periodic", Works, "How to read --auto-compaction-retention: 'periodic' (duration) or 'revision'."),

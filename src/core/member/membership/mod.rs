@@ -249,6 +249,7 @@ impl Membership {
                     return Err(EtcdError::MemberNotEnoughStarted);
                 }
                 sometimes!(!member.is_started(), "member added");
+                self.replica_flags.extend(replica::is_marked(change).then_some((id, true)));
                 self.save(store, member);
             }
             T::ConfChangeRemoveNode => {

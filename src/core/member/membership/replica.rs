@@ -2,9 +2,10 @@
 //!
 //! To Raft, a replica is a learner. It forwards proposals and asks the leader for read indexes, as a follower does.
 //!
-//! Each member says in its publication whether it has the flag, in the place of the auth revision. An etcd and earlier
-//! releases ignore that, so stores may differ about a role. Therefore **no entry is applied differently because of a
-//! role**: roles only guide what a member proposes, keeps and sends.
+//! Each member says in its publication whether it has the flag, in the place of the auth revision. Until then, the
+//! change that has added it may say so. An etcd and earlier releases ignore both, so stores may differ about a role.
+//! Therefore **no entry is applied differently because of a role**: roles only guide what a member proposes, keeps
+//! and sends.
 //!
 //! | a replica could | but |
 //! | --- | --- |
@@ -12,23 +13,38 @@
 //! | get a vote | `--auto-promote-learners` and `--auto-rejoin` pass it over |
 //! | take the place of a replacement | each addition carries [`learner_limit`] |
 //! | fill the leader's disk during a slow snapshot | `raft/consensus/release.rs` bounds the log |
-//! | load the voters' links | it is neither end nor hop of a detour |
+//! | load the voters' links | it is neither end nor hop of a detour, and `raft/consensus/feed.rs` saves messages |
 //! | raise `NOSPACE` | it has no quota |
 //! | cause `CORRUPT`, or outvote the voters' hashes | it is no [witness](witnesses), and checks itself |
 
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use lockstep_proto::raftpb::ConfChange;
+use serde_json::{Map, Value};
 
 use super::{Member, Membership};
 
 const WITHOUT_FLAG: u64 = 1;
 const WITH_FLAG: u64 = 2;
+const CONTEXT_FIELD: &str = "lockstepReplica";
 
 /// Adds to a publication whether its member runs with `--replica`.
 pub fn declare(publication: &mut InternalRaftRequest, has_flag: bool) {
     publication.header.get_or_insert_default().auth_revision = if has_flag { WITH_FLAG } else { WITHOUT_FLAG };
 }
 
-/// Whether this member last started with `--replica`. An operator may have given it a vote.
+/// Marks the addition of a learner as that of a replica.
+pub fn mark(addition: &mut ConfChange) {
+    if let Ok(mut context) = serde_json::from_slice::<Map<String, Value>>(addition.context()) {
+        context.insert(CONTEXT_FIELD.to_owned(), true.into());
+        addition.context = Some(Value::from(context).to_string().into());
+    }
+}
+
+pub(super) fn is_marked(addition: &ConfChange) -> bool {
+    serde_json::from_slice::<Value>(addition.context()).is_ok_and(|context| context[CONTEXT_FIELD] == true)
+}
+
+/// Whether this member last started with `--replica`, or is yet to. An operator may have given it a vote.
 pub fn has_flag(membership: &Membership, id: u64) -> bool {
     membership.replica_flags.get(&id) == Some(&true)
 }
@@ -56,8 +72,10 @@ pub fn learner_limit(membership: &Membership, max_learners: u64) -> u64 {
     limit_with(membership, max_learners, ids(membership).len())
 }
 
+/// The limit with so many replicas.
+///
 /// An etcd applies each addition by its own limit, and counts all learners. The members must agree on the result.
-pub(crate) fn limit_with(membership: &Membership, max_learners: u64, replicas: usize) -> u64 {
+pub fn limit_with(membership: &Membership, max_learners: u64, replicas: usize) -> u64 {
     if membership.has_etcd() || max_learners == 0 { max_learners } else { max_learners.saturating_add(replicas as u64) }
 }
 

@@ -389,9 +389,10 @@ impl Sponsor<'_> {
         let stays = |member: &&Member| Some(*member) != leaves;
         let voters = Vec::from_iter(self.membership.voters().filter(stays).map(|it| (it.shown(), condition(it.id))));
         let freed_bytes = if self.has_all_of(applicant) { applicant.files_bytes } else { 0 };
+        let exempt = self.learner_limit(applicant, leaves) - self.max_learners;
         let addition = Addition {
-            learners: self.membership.learners().filter(stays).count() as u64,
-            max_learners: self.learner_limit(applicant, leaves),
+            learners: (self.membership.learners().filter(stays).count() as u64).saturating_sub(exempt),
+            max_learners: self.max_learners,
             store_bytes: self.store_bytes,
             free_bytes: applicant.free_bytes.map(|free_bytes| free_bytes.saturating_add(freed_bytes)),
         };

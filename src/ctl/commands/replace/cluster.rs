@@ -51,7 +51,7 @@ impl<'a> Cluster<'a> {
 
     /// Asks all members, because an endpoint may be a proxy, an etcd or an earlier release.
     pub(super) fn replicas(&self) -> Result<Replicas, Failure> {
-        let learners = self.members.iter().filter(|member| member.is_learner && !member.name.is_empty());
+        let learners = self.members.iter().filter(|member| member.is_learner);
         let mut ids = Vec::from_iter(learners.map(|learner| learner.id));
         if ids.is_empty() {
             return Ok(Replicas::default());
@@ -128,9 +128,10 @@ impl<'a> Cluster<'a> {
         let limits = self.pages(&self.settings.endpoints).map(|page| page.max_learners.unwrap_or(DEFAULT_MAX_LEARNERS));
         let is_new = |page: &Page| urls == old.peer_ur_ls && page.waiting.as_ref().is_some_and(|it| it.kind == "empty");
         let replicas = self.replicas()?;
-        let is_exempt = |id| replicas.are_exempt && replicas.ids.contains(id);
+        let is_exempt = |id: u64| replicas.are_exempt && replicas.ids.contains(&id);
+        let is_in_the_way = |other: &Member| other.is_learner && !is_exempt(other.id) && !is_exempt(old.id);
         let addition = Addition {
-            learners: others.iter().filter(|other| other.is_learner && !is_exempt(&other.id)).count() as u64,
+            learners: others.iter().filter(|other| is_in_the_way(other)).count() as u64,
             max_learners: limits.min().unwrap_or(DEFAULT_MAX_LEARNERS),
             store_bytes,
             free_bytes: self.pages(&old.client_ur_ls).find(is_new).and_then(|page| page.disk_free_bytes),

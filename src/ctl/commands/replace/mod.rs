@@ -20,6 +20,7 @@ use super::confirm::{DRY_RUN, YES, confirm};
 use super::import_check::shell_word;
 use super::member::{check_urls, start_settings};
 use super::recover::probe::{PAUSE, hex};
+use super::replicas;
 use super::snapshot::failed;
 use crate::client::{Client, Settings};
 use crate::flags::{Flags, Kind, flag};
@@ -57,6 +58,7 @@ struct Successor {
     gets_vote: bool,
     /// This run has removed a voter.
     follows_voter: bool,
+    is_replica: bool,
 }
 
 fn run(context: &mut Context) -> Result<(), Failure> {
@@ -111,7 +113,7 @@ fn only_learner<'a>(mut fitting: Vec<&'a Member>, wanted: &str, name: &str) -> R
         [] => Err(failed(format!(
             "no member has the name or ID {wanted}: see `member list`. If an earlier run has removed it and added no \
              learner, {}",
-            add_by_hand(name, "URLS")
+            add_by_hand(name, "learner", "URLS")
         ))),
         _ => Err(failed(format!("several learners could be the successor of {wanted}: give --peer-urls, or an ID"))),
     }
@@ -125,7 +127,8 @@ fn resume(
     name: String,
     is_guessed: bool,
 ) -> Result<Option<Successor>, Failure> {
-    let gets_vote = !flags.bool("keep-learner") && !cluster.replicas()?.ids.contains(&learner.id);
+    let is_replica = cluster.replicas()?.ids.contains(&learner.id);
+    let gets_vote = !flags.bool("keep-learner") && !is_replica;
     if flags.bool("dry-run") {
         emit(format!("Plan: {} the learner {name}.\n", if gets_vote { "promote" } else { "wait for" }).as_bytes());
         return Ok(None);
@@ -135,9 +138,15 @@ fn resume(
         confirm(flags, &format!("Make the learner {name} a voter? With --keep-learner it stays a learner."))?;
     }
     if learner.name.is_empty() {
-        show_settings("If the new member has not been started yet, its settings are:", cluster, learner, &name);
+        show_settings(
+            "If the new member has not been started yet, its settings are:",
+            cluster,
+            learner,
+            &name,
+            is_replica,
+        );
     }
-    Ok(Some(Successor { id: learner.id, name, is_guessed, gets_vote, follows_voter: false }))
+    Ok(Some(Successor { id: learner.id, name, is_guessed, gets_vote, follows_voter: false, is_replica }))
 }
 
 /// `None` with `--dry-run`.
@@ -152,11 +161,11 @@ fn begin(
     let list = urls.join(",");
     emit(format!("Plan: remove {} ({:x}), and add {name} at {list}.\n", shown(old), old.id).as_bytes());
     // Another name or URL corrects an earlier run, whose learner was to become a voter.
-    let is_learner = old.is_learner && !old.name.is_empty();
+    let is_learner = is_replica || old.is_learner && !old.name.is_empty();
+    let role = if is_replica { "replica" } else { "learner" };
     if is_learner {
-        let again = "If you run this command again, add --keep-learner";
-        let role = if is_replica { "replica" } else { "learner" };
-        emit(format!("{} is a {role}, so the new member stays one. {again}.\n", shown(old)).as_bytes());
+        let again = if is_replica { "" } else { " If you run this command again, add --keep-learner." };
+        emit(format!("{} is a {role}, so the new member stays one.{again}\n", shown(old)).as_bytes());
     }
     let gets_vote = !is_learner && !flags.bool("keep-learner");
     if !confirm(flags, "Carry it out?")? {
@@ -174,9 +183,12 @@ fn begin(
     change(client, || client.member_remove(old.id).map(drop), |now| now.member(old.id).is_none())?;
     emit(format!("Removed {}. Keep its data directory until the new member is healthy.\n", shown(old)).as_bytes());
     let is_new = |member: &Member| member.is_learner && has_peer_urls(member, urls);
-    let add = || client.member_add(MemberAddRequest { peer_ur_ls: urls.to_vec(), is_learner: true }).map(drop);
+    let add = || match is_replica {
+        true => replicas::add(client, urls.to_vec()).map(drop),
+        false => client.member_add(MemberAddRequest { peer_ur_ls: urls.to_vec(), is_learner: true }).map(drop),
+    };
     change(client, add, |now| now.members.iter().any(is_new)).map_err(|failure| {
-        failed(format!("{}. To go on, {}", failure.message.unwrap_or_default(), add_by_hand(&name, &list)))
+        failed(format!("{}. To go on, {}", failure.message.unwrap_or_default(), add_by_hand(&name, role, &list)))
     })?;
     drop(signals);
     let now = Cluster::read(client)?;
@@ -184,27 +196,26 @@ fn begin(
     let new = now.members.iter().filter(|member| member.is_learner || has_peer_urls(member, urls));
     let new = new.max_by_key(|member| (has_peer_urls(member, urls), member.name.is_empty()));
     let new = new.ok_or_else(|| failed(format!("{name} has been removed from the cluster")))?;
-    show_settings("Start the new member on an empty data directory, with:", &now, new, &name);
-    if is_replica {
-        emit(b"ETCD_REPLICA=\"true\"\n");
-    }
+    show_settings("Start the new member on an empty data directory, with:", &now, new, &name, is_replica);
     Ok(Some(Successor {
         id: new.id,
         name,
         is_guessed: !has_peer_urls(new, urls),
         gets_vote,
         follows_voter: !old.is_learner,
+        is_replica,
     }))
 }
 
-fn show_settings(heading: &str, cluster: &Cluster, new: &Member, name: &str) {
+fn show_settings(heading: &str, cluster: &Cluster, new: &Member, name: &str, is_replica: bool) {
     let identity = start_settings(&cluster.members, new.id, name, &new.peer_ur_ls.join(","));
-    emit(format!("{heading}\n{identity}{}", cluster.archive_settings(new)).as_bytes());
+    let role = if is_replica { replicas::SETTING } else { "" };
+    emit(format!("{heading}\n{identity}{}{role}", cluster.archive_settings(new)).as_bytes());
 }
 
 /// Waits until the learner has caught up, and promotes it.
 fn finish(client: &Client, successor: &Successor, limit: Duration) -> Result<(), Failure> {
-    let Successor { id, ref name, is_guessed, gets_vote, follows_voter } = *successor;
+    let Successor { id, ref name, is_guessed, gets_vote, follows_voter, .. } = *successor;
     let (started, mut stages) = (Instant::now(), Stages::default());
     let quiet = Client::open_with(&Settings { report: |_| {}, ..client.settings.clone() })?;
     let (mut commit_index, mut was_unstarted) = (None, false);
@@ -221,7 +232,9 @@ fn finish(client: &Client, successor: &Successor, limit: Duration) -> Result<(),
                     was_unstarted = true;
                     ("to start", None)
                 }
-                Some(new) if is_replica && gets_vote && (follows_voter || new.name != *name) => {
+                Some(new)
+                    if is_replica && (gets_vote && follows_voter || (gets_vote || is_guessed) && new.name != *name) =>
+                {
                     return Err(failed(format!(
                         "{} has started as a replica, and gets no vote. If it is to be a voter, restart it without \
                          --replica, and run `member replace {id:x}`",
@@ -255,7 +268,12 @@ fn finish(client: &Client, successor: &Successor, limit: Duration) -> Result<(),
             why.iter().for_each(|why| say_error(&format!("{name} is not ready: {why}")));
             let purpose = if gets_vote { "to promote it" } else { "only if it is to become a voter" };
             let word = shell_word(name);
-            let text = format!("{name} is a learner, and has yet {doing}. Run `member replace {word}` again {purpose}");
+            let text = match successor.is_replica {
+                true => format!("{name} is a replica, and has yet {doing}"),
+                false => {
+                    format!("{name} is a learner, and has yet {doing}. Run `member replace {word}` again {purpose}")
+                }
+            };
             if !limit.is_zero() {
                 return Err(Failure::new(code::INTERRUPTED, text));
             }
@@ -300,7 +318,7 @@ fn promote(client: &Client, id: u64) -> Result<Option<String>, Failure> {
 
 fn report(cluster: &Cluster, new: &Member, Successor { name, gets_vote, .. }: &Successor, is_replica: bool) {
     if is_replica {
-        return emit(format!("{name} has caught up, and is a replica.\n").as_bytes());
+        return emit(format!("{} has caught up, and is a replica.\n", new.name).as_bytes());
     }
     let role = if *gets_vote || !new.is_learner { "voter" } else { "learner" };
     emit(format!("{name} has caught up, and is a {role}.\n").as_bytes());
@@ -333,8 +351,8 @@ fn has_peer_urls(member: &Member, urls: &[String]) -> bool {
     BTreeSet::from_iter(&member.peer_ur_ls) == BTreeSet::from_iter(urls)
 }
 
-fn add_by_hand(name: &str, urls: &str) -> String {
-    format!("run `member add {} --learner --peer-urls {}`, and this command again", shell_word(name), shell_word(urls))
+fn add_by_hand(name: &str, role: &str, urls: &str) -> String {
+    format!("run `member add {} --{role} --peer-urls {}`, and this command again", shell_word(name), shell_word(urls))
 }
 
 /// A refused login or certificate says nothing about the quorum.

@@ -26,7 +26,8 @@ pub(crate) const COMMAND: Command = Command {
     ],
     long: "Removes the other members one at a time, and the leader last. Refuses unless a majority of the voters that
 stay are sound, and each URL is that of a member. If there is nothing to remove, it succeeds in any case.
-Replicas stay, once they have started for the first time.
+Replicas stay, if a member that answers knows their role. It is unknown for one that was added as a plain learner and
+has not started, or that last started while the voters ran etcd or 0.4.0: name these in --keep-replicas.
 ",
     ..leaf("retain", "<peer URL>... [options]", "Removes all members without one of these URLs", Action::Run(run))
 };
@@ -57,6 +58,10 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         && surplus.iter().any(|member| !replicas.contains(&member.id))
     {
         return Err(failed(format!("no member has the peer URL {url}: see `member list`")));
+    }
+    for learner in kept.iter().filter(|it| it.is_learner && it.peer_ur_ls.iter().any(|url| urls.contains(&&**url))) {
+        let (name, id) = (shown(learner), learner.id);
+        say_error(&format!("Warning: {name} is a learner. If it is to vote, first run `member promote {id:x}`."));
     }
     let voters = Vec::from_iter(kept.into_iter().filter(|member| !member.is_learner));
     if voters.is_empty() {
