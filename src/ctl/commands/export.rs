@@ -62,7 +62,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     let logs = [request.wal_dir.as_deref(), request.to_wal_dir.as_deref()];
     let place = in_place::place(flags, [&request.data_dir, &request.to], logs)?;
     let made = match &place {
-        None => export::export(&request, &mut report),
+        None => export::beside(&request, &mut report),
         // The export takes the lock again.
         Some(place) if in_place::begin(flags, place, Program::Etcd)?.is_none() => return Ok(()),
         Some(place) => export::in_place(
@@ -73,7 +73,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         ),
     };
     writing.into_iter().for_each(Flow::finish);
-    let made = made.map_err(failed)?;
+    let (made, learners) = made.map_err(failed)?;
     let which = if made.has_v2_keys { "the only release with the v2 API" } else { "or later" };
     let text = format!(
         "Exported member {:x} of cluster {:x}\nrevision {}, {}, hash {}\nentry {} applied, {} more in the log\nfor \
@@ -90,6 +90,11 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     emit(text.as_bytes());
     if let Some(place) = &place {
         in_place::finish(flags, place, Program::Lockstep)?;
+    }
+    if learners > 1 {
+        say_error(&format!(
+            "Warning: etcd counts replicas as learners. From 3.6 on, start it with --max-learners={learners} or more."
+        ));
     }
     // The data directory does not record the member's quota.
     if database_bytes >= NOTABLE_BYTES {

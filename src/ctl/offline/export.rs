@@ -111,6 +111,11 @@ pub enum Error {
 /// Exports a stopped member's data directory. `writing` receives the number of bytes of the database that have been
 /// written, and the length of the database. After an error, everything that was created is removed.
 pub fn export(request: &Request, writing: &mut dyn FnMut(u64, u64)) -> Result<Exported, Error> {
+    beside(request, writing).map(|(exported, _)| exported)
+}
+
+/// Like [`export`], and also returns the number of learners.
+pub(crate) fn beside(request: &Request, writing: &mut dyn FnMut(u64, u64)) -> Result<(Exported, usize), Error> {
     let (to, to_wal_dir) = (&*request.to, request.to_wal_dir.as_deref());
     Unfinished::check_named(["to-etcd", "to-wal-dir"], to, to_wal_dir)?;
     let source = Source::open(request)?;
@@ -120,14 +125,14 @@ pub fn export(request: &Request, writing: &mut dyn FnMut(u64, u64)) -> Result<Ex
     write(&source, state, source.database()?, Unfinished::begin(to, to_wal_dir)?, request, writing)
 }
 
-/// Like [`export`], and etcd's files take the place of the member's. The caller has resumed an earlier swap.
+/// Like [`beside`], but etcd's files take the place of the member's. The caller has resumed an earlier swap.
 /// `deleted` receives the outdated files that had to make room.
 pub(crate) fn in_place(
     place: &Place,
     request: &Request,
     deleted: fn(&Path),
     writing: &mut dyn FnMut(u64, u64),
-) -> Result<Exported, Error> {
+) -> Result<(Exported, usize), Error> {
     let source = Source::open(request)?;
     let state = source.state(request)?;
     let (database, store_bytes) = (source.database()?, source.looked.store.size_bytes());
@@ -150,19 +155,20 @@ fn write(
     unfinished: Unfinished<'_>,
     request: &Request,
     writing: &mut dyn FnMut(u64, u64),
-) -> Result<Exported, Error> {
+) -> Result<(Exported, usize), Error> {
     let snap_dir = unfinished.root().join("snap");
     Source::write_database(database, &snap_dir, writing)?;
     let has_v2_keys = state.v2.as_ref().is_some_and(|v2| v2.is_used());
     write_file(&snap_dir.join(state.file_name()), |mut file| Ok(file.write_all(&state.write()?)?))?;
     let RaftSnapshot { index, term, conf_state, .. } = state;
+    let learners = conf_state.learners.len();
     let mark = Mark { index, term, conf_state: Some(conf_state) };
     let log = unfinished.etcd_wal_dir()?.join(FIRST_FILE);
     write_file(&log, |file| source.write_log(file, &mark, has_v2_keys, request.ignore_v2_keys))?;
     unfinished.finish()?;
 
     let hash = source.looked.store.view().hash_kv(0)?;
-    Ok(Exported {
+    let exported = Exported {
         member_id: source.log.metadata.member_id,
         cluster_id: source.log.metadata.cluster_id,
         applied: index,
@@ -172,7 +178,8 @@ fn write(
         hash: hash.hash,
         oldest,
         has_v2_keys,
-    })
+    };
+    Ok((exported, learners))
 }
 
 /// The stopped member. It cannot be started while this value exists.
