@@ -105,6 +105,11 @@ pub(crate) async fn check_initially(
 pub(crate) async fn check_every(node: Arc<Node>, interval: Duration, give_up: Fatal) {
     let local = format!("{:x}", node.member_id);
     info!("local-member-id" = %local, interval = ?interval, "enabled corruption checking");
+    check_after(node, || sleep(interval), give_up).await;
+}
+
+/// Compares the hashes each time that `wait` returns.
+pub(super) async fn check_after<F: Future<Output = ()>>(node: Arc<Node>, mut wait: impl FnMut() -> F, give_up: Fatal) {
     let log = |note, _: &[PeerAnswer]| match note {
         Note::HashesCompared(findings) => {
             findings.mismatches.iter().for_each(log_mismatch);
@@ -117,7 +122,7 @@ pub(crate) async fn check_every(node: Arc<Node>, interval: Duration, give_up: Fa
         }
         _ => {}
     };
-    routine::run(&node, PeriodicCheckJob::new(node.member_id, whole_ms(interval)), sleep, log).await;
+    routine::run(&node, PeriodicCheckJob::new(node.member_id, 0), |_| wait(), log).await;
 }
 
 fn log_mismatch(&Mismatch { member, rule, ours, theirs }: &Mismatch) {

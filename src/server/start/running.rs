@@ -43,8 +43,8 @@ use crate::config::Config;
 use crate::jobs::archive::{self, Archiving};
 use crate::jobs::backups::Backups;
 use crate::jobs::{
-    cluster_version, compactor, corruption, defrag, first_election, log_scrub, mend, quota, scrub, upkeep, v2_expiry,
-    versions,
+    cluster_version, compactor, corruption, defrag, first_election, log_scrub, mend, quota, replica, scrub, upkeep,
+    v2_expiry, versions,
 };
 use crate::node::cluster_state::ClusterState;
 use crate::node::leases::Leases;
@@ -335,6 +335,10 @@ impl Running {
         }
         if let Some(backups) = &self.backups {
             tokio::spawn(backups.clone().run());
+        }
+        if config.replica {
+            let election = Duration::from_millis(config.election_ms);
+            tokio::spawn(replica::check_returns(node.clone(), election, self.give_up_store.clone()));
         }
         if config.corrupt_check_ms > 0 {
             let interval = Duration::from_millis(config.corrupt_check_ms);

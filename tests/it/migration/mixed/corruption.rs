@@ -209,13 +209,7 @@ fn a_corrupt_replica_fetches_another_store_and_raises_no_alarm() {
     replace(&mut cluster, 0, |_| ());
     cluster.members[at].add_flags(&["--replica"]);
     replace(&mut cluster, at, tamper);
-    assert_eq!(cluster.value(at, "key"), Some(OTHER.into()));
-    for i in [0, at] {
-        cluster.members[i].terminate();
-        cluster.members[i].add_flags(Check::Periodic.flags(Etcd::V37));
-        cluster.members[i].restart();
-        cluster.members[i].wait_for_log("finished peer corruption check");
-    }
+    cluster.members[at].wait_for_log("differs from that of the voters");
     let get = || cluster.client(at).range(RangeRequest { key: "key".into(), ..Default::default() });
     eventually("the voter's value", || get().is_ok_and(|found| found.kvs[0].value == VALUE));
     assert_eq!(alarms(&cluster.client(0)), []);
