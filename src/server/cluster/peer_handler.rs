@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use lockstep_core::ETCD_VERSION;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::lease::serve::Unable;
-use lockstep_core::member::membership::border::Claim;
+use lockstep_core::member::membership::border::{Claim, Known};
 use lockstep_core::member::membership::{Membership, replica};
 use lockstep_core::member::raft::Input;
 use lockstep_core::mvcc::read::Revision;
@@ -255,7 +255,13 @@ impl peer::Handler for PeerHandler {
     }
 
     fn answered(&self, peer: u64, theirs: Option<&Claim>) -> Option<Claim> {
-        Some(self.guard.answered(peer, theirs))
+        let own = self.guard.answered(peer, theirs);
+        if theirs.is_some_and(|theirs| theirs.peer == Known::Removed && theirs.history.succeeds(own.history))
+            && let Some(node) = self.node.get()
+        {
+            node.lifecycle.set_left_out();
+        }
+        Some(own)
     }
 
     fn stranger_called(&self, peer: u64, theirs: &Claim) {

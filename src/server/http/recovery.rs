@@ -217,6 +217,7 @@ async fn order(State(recovery): State<Arc<Recovery>>, RawQuery(query): RawQuery)
         }
         None if order == "leave" => {
             warn!("stopping, because `cluster recover` has made a new cluster without this member");
+            node.lifecycle.set_left_out();
             node.leave();
         }
         None => return refuse(StatusCode::BAD_REQUEST, "the order must be bump=NUMBER or leave"),

@@ -1,5 +1,7 @@
 //! Whether the member serves requests, and the events that end it.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use lockstep_core::member::error::EtcdError;
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -8,6 +10,8 @@ pub(crate) struct Lifecycle {
     stopping: watch::Sender<bool>,
     /// Whether a peer has reported that this member was removed from the cluster.
     removal_reported: watch::Sender<bool>,
+    /// Whether a recovery has removed this member, so that its own log will never say so.
+    is_left_out: AtomicBool,
     /// The amount by which `cluster recover` wants the revision raised, once it has chosen this member.
     recovery: watch::Sender<Option<u64>>,
     /// Whether gRPC's health service reports that this member serves requests.
@@ -25,6 +29,7 @@ impl Lifecycle {
         Lifecycle {
             stopping: watch::Sender::new(false),
             removal_reported: watch::Sender::new(false),
+            is_left_out: AtomicBool::new(false),
             recovery: watch::Sender::new(None),
             is_serving: watch::Sender::new(true),
             stops_on_defrag,
@@ -37,6 +42,15 @@ impl Lifecycle {
 
     pub(crate) fn watch_serving(&self) -> watch::Receiver<bool> {
         self.is_serving.subscribe()
+    }
+
+    /// Call this before the removal is reported.
+    pub(crate) fn set_left_out(&self) {
+        self.is_left_out.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_left_out(&self) -> bool {
+        self.is_left_out.load(Ordering::Acquire)
     }
 
     pub(crate) fn request_recovery(&self, bump_amount: u64) {

@@ -37,8 +37,8 @@ const JOIN_LIMIT: Duration = Duration::from_secs(10);
 /// The booted member and, if it joins a cluster, the other members of that cluster.
 type Started = (Booted, Vec<RemoteMember>);
 
-/// Boots the member, after the repairs that it needs.
-pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Result<Started, Error> {
+/// Boots the member, after the repairs that it needs. `None` if it stays out, because a recovery has left it out.
+pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Result<Option<Started>, Error> {
     let (config, files) = (repairs.config, &repairs.files);
     if files.is_putting_aside() {
         disks.lock_log(config)?;
@@ -48,17 +48,27 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
     if let Some(reason) = files.divergence().filter(|_| !forces) {
         return Err(with_doctor(format!("member/diverged.json keeps this member from starting: {reason}")).into());
     }
+    let is_wanted = config.auto_rejoin && !forces && files.is_new_incarnation(&config.rejoin_incarnation);
+    if !forces && files.is_left_out() && !files.damage().is_some_and(|damage| damage.forbids_boot()) {
+        if !is_wanted {
+            return Ok(None);
+        }
+        disks.lock_log(config)?;
+        heed_note(repairs, mend::wanted_back()).await?;
+    }
     if let Some(damage) = files.damage().filter(|_| !forces) {
         disks.lock_log(config)?;
         heed_note(repairs, damage).await?;
     }
     loop {
         let error = match boot_once(repairs, disks, forces).await? {
-            Ok(started) if forces => return forget_note(repairs).await.map(|()| started),
-            Ok(started) => return Ok(started),
+            Ok(started) if forces => {
+                forget_left_out(repairs).await?;
+                return forget_note(repairs).await.map(|()| Some(started));
+            }
+            Ok(started) => return Ok(Some(started)),
             Err(error) => error,
         };
-        let is_wanted = config.auto_rejoin && !forces && files.is_new_incarnation(&config.rejoin_incarnation);
         if is_wanted && matches!(error, boot::Error::Removed(_)) {
             repairs.repair(mend::wanted_back(), Symptom::OldCopy).await?;
             continue;
@@ -99,6 +109,10 @@ async fn heed_note(repairs: &Repairs<'_>, damage: Damage) -> Result<(), Error> {
 
 async fn forget_note(repairs: &Repairs<'_>) -> Result<(), Error> {
     Ok(repairs.blocking(|files| files.forget_damage(), "removing the note about damage").await?)
+}
+
+async fn forget_left_out(repairs: &Repairs<'_>) -> Result<(), Error> {
+    Ok(repairs.blocking(|files| files.forget_left_out(), "removing the note about a recovery").await?)
 }
 
 async fn boot_once(
@@ -142,6 +156,10 @@ async fn boot_once(
     if is_new {
         remotes = identify_cluster(repairs, None, &mut boot_config).await?;
         ask_remotes(dialer, &boot_config, &remotes).await?;
+        // A store without its log is no new member: the disk of the log may only be missing.
+        if !disk.exists(boot::STORE_PATH).unwrap_or(true) {
+            forget_left_out(repairs).await?;
+        }
     }
     disks.lock_log(config)?;
     let path = format!("{}/{}", disk_root(config), boot::STORE_PATH);

@@ -14,11 +14,12 @@ use std::time::Duration;
 
 use lockstep_core::member::driver;
 use lockstep_core::member::repair::DOCTOR;
+use lockstep_core::member::repair::files::{Files, LEFT_OUT_PATH};
 use lockstep_core::mvcc;
 use lockstep_host::net::url::{Url, strings};
 use lockstep_host::os::{memory_lock, open_files};
 use tokio::sync::watch;
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use super::adopt::{self, Adoption};
 use super::advice::Advice;
@@ -44,6 +45,7 @@ use crate::jobs::{archive, mend, replica, versions};
 use crate::node::releases;
 use crate::node::snapshots::Snapshots;
 use crate::node::threads::{self, RealClock};
+use crate::pool::blocking::run_blocking;
 use crate::pool::workers::Workers;
 use crate::telemetry::log;
 use crate::{http, peer};
@@ -57,6 +59,7 @@ const ANSWERS_LIMIT: Duration = Duration::from_secs(2);
 const CLOSING_LIMIT: Duration = Duration::from_millis(200);
 /// Delay between the removal of this member and its exit, as in etcd.
 const LEAVE_DELAY: Duration = Duration::from_secs(1);
+const LEFT_OUT: &str = "a recovery has made a new cluster without this member";
 
 /// Runs a server until a signal or its removal from the cluster ends it. The error says why it could not start or
 /// continue.
@@ -174,7 +177,7 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         waiting: Default::default(),
     };
     let booting = async {
-        let (mut booted, remotes) = boot_member(&repairs, &mut disks).await?;
+        let Some((mut booted, remotes)) = boot_member(&repairs, &mut disks).await? else { return Ok(None) };
         let peers = peer::Peers {
             dialer: &dialer,
             cluster_id: booted.cluster_id,
@@ -189,9 +192,9 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         if config.initial_corrupt_check {
             check_initially(&config, peers, &booted).await?;
         }
-        Ok::<_, Error>((booted, remotes))
+        Ok::<_, Error>(Some((booted, remotes)))
     };
-    let (booted, remotes) = tokio::select! {
+    let started = tokio::select! {
         booted = booting => booted?,
         stopped = asked_to_stop() => {
             log_stop(stopped, &advice);
@@ -199,6 +202,12 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         }
         never = pages.follow(&repairs.waiting, &repairs.files, &advice) => match never {},
         never = ready::before_boot(&repairs) => match never {},
+    };
+    let Some((booted, remotes)) = started else {
+        systemd.status(LEFT_OUT);
+        log_left_out();
+        log_stop(Stopped::Removed, &advice);
+        return Ok(Stopped::Removed);
     };
     // The boot may have created the store.
     adopt::keep_etcd_out(&config);
@@ -241,6 +250,10 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
             () = leaver.removed() => Stopped::Removed,
             Ok(amount) = recovery.wait_for(Option::is_some) => Stopped::Recovery(amount.unwrap_or_default()),
         };
+        if stopped == Stopped::Removed && leaver.lifecycle.is_left_out() {
+            transport.pause();
+            note_left_out(incarnation.files.clone()).await;
+        }
         if let (Stopped::Removed, Some(restart)) = (&stopped, &restart) {
             incarnation.rejoin_if_new(restart);
             mend::rejoin_if_superseded(&leaver, restart).await;
@@ -372,6 +385,20 @@ fn local_address(config: &Config) -> Option<IpAddr> {
         ),
     }
     found
+}
+
+async fn note_left_out(files: Files) {
+    match run_blocking(move || files.set_left_out()).await {
+        Ok(Err(error)) => error!(%error, "{LEFT_OUT}, which has failed to note that: do not start it again"),
+        _ => log_left_out(),
+    }
+}
+
+fn log_left_out() {
+    error!(
+        "{LEFT_OUT}, so {LEFT_OUT_PATH} in its data-dir keeps it from starting. Add it to the new cluster on an empty \
+         directory. To keep the old cluster instead, stop the new one for good, and delete that file at each old member"
+    );
 }
 
 fn log_stop(stopped: Stopped, advice: &Advice) {

@@ -6,6 +6,7 @@
 //! member/former.json    the peers that still have the history from before this member's restore
 //! member/damage.json    the last process has ended because of damage that a boot would not find
 //! member/diverged.json  the other members have lost writes that this one has
+//! member/left-out       a recovery has made a new cluster without this member
 //! member/run.json       the `--rejoin-incarnation` under which these files were last those of a member
 //! member/aside          exists while log and store are being put aside
 //! damaged/member/       what the last repair has put aside; `lockstepctl salvage` can read it
@@ -28,6 +29,7 @@ use crate::ports::disk::{Disk, Open, read_with_retry};
 use crate::wal::Wal;
 use crate::wal::salvage::Log;
 
+pub const LEFT_OUT_PATH: &str = "member/left-out";
 const ASIDE_DIR: &str = "damaged";
 const MEMBER_DIR: &str = "member";
 const PEERS_PATH: &str = "member/peers.json";
@@ -172,6 +174,21 @@ impl Files {
 
     pub fn set_divergence(&self, reason: &str) -> io::Result<()> {
         write(&*self.disk, DIVERGED_PATH, &reason)
+    }
+
+    /// Whether a recovery has left out the member of this log. With others like it, it could form a second quorum.
+    pub fn is_left_out(&self) -> bool {
+        self.disk.exists(LEFT_OUT_PATH).unwrap_or(false) && Wal::exists(&*self.wal_disk, &self.wal_dir).unwrap_or(true)
+    }
+
+    /// The file is empty, so it needs no free block.
+    pub fn set_left_out(&self) -> io::Result<()> {
+        self.disk.open(LEFT_OUT_PATH, Open::CreateOrExisting)?.sync_data()?;
+        self.disk.sync_dir(MEMBER_DIR)
+    }
+
+    pub fn forget_left_out(&self) -> io::Result<()> {
+        remove(&*self.disk, LEFT_OUT_PATH)
     }
 
     pub fn forget_damage(&self) -> io::Result<()> {
