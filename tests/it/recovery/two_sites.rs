@@ -14,6 +14,8 @@ use crate::util::metrics::Page;
 use crate::util::process::{Process, read_log};
 use crate::util::wait::eventually;
 
+const LEFT_OUT: &str = "member/left-out";
+
 /// The voters come first.
 fn sites(voters: usize, replicas: usize, flags: &[&str]) -> Cluster {
     let flags = [flags, &["--strict-reconfig-check=false", "--unsafe-no-fsync"]].concat();
@@ -25,6 +27,13 @@ fn sites(voters: usize, replicas: usize, flags: &[&str]) -> Cluster {
 
 fn page(cluster: &Cluster, member: usize, path: &str) -> String {
     eventually(path, || http_get(&cluster.members[member].client_url(), path)).1
+}
+
+fn check_left_out(member: &mut Member) {
+    let before = member.log().len();
+    member.spawn();
+    let (status, log) = (member.wait_end(), member.log().split_off(before));
+    assert!(status.success() && log.contains(LEFT_OUT) && !log.contains("starting local member"), "{log}");
 }
 
 #[test]
@@ -48,6 +57,7 @@ fn role_and_lag_are_shown_and_a_cut_off_replica_has_no_lag_of_zero() {
     for (line, says) in [("top --cluster --once", " replica "), ("doctor", "It is a replica, 0 log")] {
         eventually(line, || ctl.run(line).stdout.matches(says).count() == 2);
     }
+    eventually("the hashes of the replicas", || !ctl.run("doctor").stdout.contains("its hash"));
     ctl.ok("endpoint health --cluster");
     cluster.members[2].kill();
     check(&cluster, 0, 2, None);
@@ -74,11 +84,13 @@ fn replace_and_retain_leave_replicas_as_they_are() {
     cluster.members[2].kill();
     fs::remove_dir_all(&cluster.members[2].data_dir).expect("a data directory");
     check(&retain, "no member to remove", 2);
-    check("member replace m2 --yes --wait 0", "ETCD_REPLICA=\"true\"", 2);
-    check(&format!("{retain} --keep-replicas {}", cluster.members[2].peer_url()), "no member to remove", 2);
+    for _ in 0..2 {
+        check("member replace m2 --yes --wait 0", "ETCD_REPLICA=\"true\"\nm2 is a replica, and has yet to start", 2);
+    }
+    check(&retain, "no member to remove", 2);
     // This run takes the learner without a name for the successor of a removed member.
     let said = cluster.dir().join("guess.log");
-    let mut guess = Process::with_log(ctl.command("member replace 123456789abcdef0 --yes"), &said);
+    let mut guess = Process::with_log(ctl.command("member replace other --yes"), &said);
     eventually("the guess", || read_log(&said).contains("ETCD_NAME"));
     cluster.members[2].spawn();
     assert!(!guess.wait_end().success() && read_log(&said).contains("m2 has started as a replica"));
@@ -87,6 +99,39 @@ fn replace_and_retain_leave_replicas_as_they_are() {
     ctl.ok(&format!("member update {id:x} --peer-urls unix://m1.site:1"));
     check(&format!("{retain} --replica-domain ite"), "no member to remove", 2);
     check(&format!("{retain} unix://future:1 --replica-domain site"), "Removed m1.", 1);
+}
+
+#[test]
+fn unstarted_replicas_take_no_place_but_count_for_etcd() {
+    let mut cluster = Cluster::lockstep(1, &["--strict-reconfig-check=false"]);
+    let ctl = at(&cluster, 0);
+    for (n, role) in ["replica", "learner", "replica"].into_iter().enumerate() {
+        let said = ctl.ok(&format!("member add n{n} --{role} --peer-urls unix://n{n}:1"));
+        assert_eq!(said.contains("ETCD_REPLICA"), role == "replica", "{said}");
+    }
+    let retain = format!("member retain --dry-run {} unix://n0:1", cluster.members[0].peer_url());
+    assert_eq!(ctl.run(&retain).stderr.matches("first run `member promote").count(), 1);
+    assert!(ctl.ok(&format!("{retain} --keep-replicas unix://n1:1")).contains("no member to remove"));
+    cluster.members[0].terminate();
+    assert!(ctl.run("export --data-dir m0.etcd --to-etcd out").stderr.contains("--max-learners=3"));
+}
+
+#[test]
+fn doctor_names_the_learner_that_blocks_a_rejoin_and_the_replica_with_the_last_copy() {
+    let mut cluster = sites(3, 1, &["--auto-rejoin"]);
+    let ctl = at(&cluster, 0);
+    ctl.ok("member add standby --learner --peer-urls unix://standby:1");
+    for (emptied, says) in [(2..3, "next step: Free the place of the learner"), (0..2, "Make a new cluster of m3")] {
+        cluster.members[emptied.clone()].iter_mut().for_each(Member::kill);
+        for member in &mut cluster.members[emptied] {
+            fs::remove_dir_all(&member.data_dir).expect("a data directory");
+            member.spawn();
+        }
+        eventually(says, || {
+            let said = ctl.run("doctor").stdout;
+            if said.contains(says) { Ok(()) } else { Err(said) }
+        });
+    }
 }
 
 #[test]
@@ -115,6 +160,16 @@ fn a_first_site_with_replicas_is_recovered_from_its_voter() {
     cluster.members[1].kill();
     let said = eventually("the recovery", || at(&cluster, 2).attempt("cluster recover --yes"));
     assert!(said.contains("m0 is a cluster of its own") && said.contains("m2 stops"), "{said}");
+
+    // The recovered cluster is lost, too.
+    cluster.members[2].wait_end();
+    cluster.members[0].kill();
+    check_left_out(&mut cluster.members[2]);
+    let said = Ctl::within(cluster.dir()).run("doctor --data-dir m2.etcd").stdout;
+    assert!(said.contains("Only if the recovered cluster is stopped for good: Start m2"), "{said}");
+    cluster.members[2].add_flags(&["--force-new-cluster"]);
+    cluster.members[2].restart();
+    assert!(cluster.value(2, "a").is_some() && !cluster.members[2].data_dir.join(LEFT_OUT).exists());
 }
 
 #[test]
@@ -136,11 +191,15 @@ fn a_first_site_that_returns_spoils_nothing_and_keeps_its_writes() {
     left.iter().for_each(|replica| assert!(cluster.members[*replica].wait_end().success()));
     cluster.members[new].terminate();
     cluster.members[..3].iter().for_each(|voter| voter.signal(libc::SIGCONT));
-    left.iter().for_each(|replica| cluster.members[*replica].restart());
+    for replica in &left {
+        fs::remove_file(cluster.members[*replica].data_dir.join(LEFT_OUT)).expect("the note");
+        cluster.members[*replica].restart();
+    }
     cluster.set(left[0], "a", "of the first site");
     cluster.members[new].restart();
     let old = Vec::from_iter((0..3).chain(left));
     old.iter().for_each(|member| assert!(cluster.members[*member].wait_end().success()));
+    old.iter().for_each(|member| check_left_out(&mut cluster.members[*member]));
 
     // A supervisor wants the voters back.
     for voter in &mut cluster.members[..3] {

@@ -2,6 +2,7 @@
 //!
 //! Hashes are comparable only if they cover the same revisions, from the same compaction on. Both ends move while
 //! clients write, so a comparison may need several attempts, and a difference counts only when it is seen twice.
+//! The voters are compared first, and then each replica with one of their majority.
 
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ pub(super) struct Data {
     pub different: Vec<(String, String)>,
     /// The revision at which the hashes were compared.
     pub compared_at: Option<i64>,
+    /// The replicas that were compared with a voter.
+    pub compared_replicas: Vec<String>,
     /// The error that has prevented the comparison. `None` also if compactions have.
     pub obstacle: Option<String>,
 }
@@ -41,11 +44,12 @@ pub(super) async fn examine(settings: &Settings, view: &View<'_>) -> Data {
     let members = Vec::from_iter(view.running().filter(|member| member.status.leader_id.is_some()));
     let is_learner = |member: &Member| !view.votes(member) && !member.is_replica();
     let reads = join_all(members.iter().map(|member| read(&client, member, is_learner(member)))).await;
-    let mut voters = Vec::new();
+    let (mut voters, mut replicas) = (Vec::new(), Vec::new());
     for (member, read) in members.into_iter().zip(reads) {
         match read {
             Err(why) => data.failed_reads.push((member.endpoint.clone(), why)),
             Ok(_) if view.votes(member) && !member.is_damaged() => voters.push(member),
+            Ok(_) if member.is_replica() && !member.is_damaged() => replicas.push(member),
             Ok(_) => {}
         }
     }
@@ -53,7 +57,26 @@ pub(super) async fn examine(settings: &Settings, view: &View<'_>) -> Data {
     if !voters.is_empty() {
         data.obstacle = compare(&client, &voters, &mut data).await.err();
     }
+    if data.obstacle.is_none() {
+        voters.retain(|voter| data.different.iter().all(|(endpoint, _)| *endpoint != voter.endpoint));
+        compare_replicas(&client, &replicas, &voters, &mut data).await;
+    }
     data
+}
+
+async fn compare_replicas(client: &Client, replicas: &[&Member], voters: &[&Member], data: &mut Data) {
+    let pairs = replicas.iter().zip(voters.iter().cycle()).map(async |(replica, voter)| {
+        let mut pair = Data::default();
+        pair.obstacle = compare(client, &[*replica, *voter], &mut pair).await.err();
+        pair
+    });
+    for (replica, pair) in replicas.iter().zip(join_all(pairs).await) {
+        if pair.compared_at.is_some() || !pair.different.is_empty() {
+            data.compared_replicas.push(replica.endpoint.clone());
+        }
+        data.different.extend(pair.different);
+        data.obstacle = data.obstacle.take().or(pair.obstacle);
+    }
 }
 
 /// Returns the revision; `None` if the member has answered with a refusal that other findings explain. A learner serves
@@ -68,10 +91,10 @@ async fn read(client: &Client, member: &Member, serializable: bool) -> Result<Op
     }
 }
 
-async fn compare(client: &Client, voters: &[&Member], data: &mut Data) -> Result<(), String> {
+async fn compare(client: &Client, members: &[&Member], data: &mut Data) -> Result<(), String> {
     let deadline = Instant::now() + client.settings.command_timeout.saturating_mul(HASH_PATIENCE);
     let revisions = async || {
-        let reads = join_all(voters.iter().map(|voter| read(client, voter, false))).await;
+        let reads = join_all(members.iter().map(|member| read(client, member, false))).await;
         reads.into_iter().collect::<Result<Option<Vec<i64>>, String>>()
     };
     let mut has_differed = false;
@@ -80,15 +103,20 @@ async fn compare(client: &Client, voters: &[&Member], data: &mut Data) -> Result
         let seen = revisions().await?.into_iter().flatten().max().unwrap_or(0);
         if let Some(now) = revisions().await?.filter(|now| now.iter().any(|revision| *revision < seen)) {
             let have_reached = Vec::from_iter(now.iter().map(|revision| *revision >= seen));
-            data.different = minority(voters, &have_reached, |own, other| {
-                format!("a linearizable read has revision {}, and {} at {}", now[own], now[other], voters[other].name())
+            data.different = minority(members, &have_reached, |own, other| {
+                format!(
+                    "a linearizable read has revision {}, and {} at {}",
+                    now[own],
+                    now[other],
+                    members[other].name()
+                )
             });
             return Ok(());
         }
         // At the revision of a compaction, some members answer with a hash from before it, and some refuse. With 0,
         // each hashes its newest revision, which is the same while nobody writes.
         let revision = if attempt % 2 == 0 { seen } else { 0 };
-        let answers = join_all(voters.iter().map(|voter| hash(client, voter, revision, deadline))).await;
+        let answers = join_all(members.iter().map(|member| hash(client, member, revision, deadline))).await;
         let answers = match answers.into_iter().collect::<Result<Vec<HashKvResponse>, String>>() {
             Err(why) if NOT_THERE.iter().any(|text| why.contains(text)) => continue,
             answers => answers?,
@@ -99,12 +127,12 @@ async fn compare(client: &Client, voters: &[&Member], data: &mut Data) -> Result
         };
         if answers.iter().all(|answer| span(answer) == span(&answers[0])) {
             let (at, hashes) = (span(&answers[0]).1, Vec::from_iter(answers.iter().map(|answer| answer.hash)));
-            let different = minority(voters, &hashes, |own, other| {
-                let name = voters[other].name();
+            let different = minority(members, &hashes, |own, other| {
+                let name = members[other].name();
                 format!("its HashKV at revision {at} is {}, and that of {name} is {}", hashes[own], hashes[other])
             });
             if different.is_empty() || has_differed {
-                (data.different, data.compared_at) = (different, (voters.len() > 1).then_some(at));
+                (data.different, data.compared_at) = (different, (members.len() > 1).then_some(at));
                 return Ok(());
             }
             has_differed = true;
@@ -114,23 +142,25 @@ async fn compare(client: &Client, voters: &[&Member], data: &mut Data) -> Result
     if has_differed { Err("the hashes have differed once, and could not be compared again".to_owned()) } else { Ok(()) }
 }
 
-async fn hash(client: &Client, voter: &Member, revision: i64, deadline: Instant) -> Result<HashKvResponse, String> {
-    let named = |why| format!("{}: {why}", voter.name());
+async fn hash(client: &Client, member: &Member, revision: i64, deadline: Instant) -> Result<HashKvResponse, String> {
+    let named = |why| format!("{}: {why}", member.name());
     // The call may take long, but must not wait for a server that has ended since.
-    connect(&client.settings, &voter.endpoint).await.map_err(named)?;
+    connect(&client.settings, &member.endpoint).await.map_err(named)?;
     let send = async |channel, request| maintenance(channel).hash_kv(request).await;
-    client.at(&voter.endpoint).call(deadline, Retry::No, HashKvRequest { revision }, send).await.map_err(named)
+    client.at(&member.endpoint).call(deadline, Retry::No, HashKvRequest { revision }, send).await.map_err(named)
 }
 
-/// The voters whose value is not the most frequent one. In a tie, the leader's counts: new members get its data.
-/// `evidence` gets the index of such a voter, and that of one of the majority.
+/// The members whose value is not the most frequent one. In a tie, the leader's counts: new members get its data.
+/// A replica loses each tie. `evidence` gets the index of such a member, and that of one of the majority.
 fn minority<T: PartialEq>(
-    voters: &[&Member],
+    members: &[&Member],
     values: &[T],
     evidence: impl Fn(usize, usize) -> String,
 ) -> Vec<(String, String)> {
-    let weight = |at: &usize| (values.iter().filter(|value| **value == values[*at]).count(), voters[*at].leads());
+    let weight = |at: &usize| {
+        (values.iter().filter(|value| **value == values[*at]).count(), members[*at].leads(), !members[*at].is_replica())
+    };
     let common = (0..values.len()).max_by_key(weight).unwrap_or(0);
     let others = (0..values.len()).filter(|at| values[*at] != values[common]);
-    others.map(|at| (voters[at].endpoint.clone(), evidence(at, common))).collect()
+    others.map(|at| (members[at].endpoint.clone(), evidence(at, common))).collect()
 }

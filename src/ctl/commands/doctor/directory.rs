@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use lockstep_core::member::membership::replica;
+use lockstep_core::member::repair::files::LEFT_OUT_PATH;
 use lockstep_host::golang::human_bytes;
 
 use super::facts::{Listed, Member, Status, Waiting};
@@ -111,9 +112,19 @@ pub(super) fn judge(
         return Some(Next::new("Find the log of this store".to_owned(), vec![step]));
     }
     let ask_peers = |advice: &str| Next::new("Examine its peers".to_owned(), vec![Step::new(Kind::Manual, advice)]);
-    let next = plan::next(view, shell, now_s)?;
+    let mut next = plan::next(view, shell, now_s)?;
     if let Some((endpoint, why)) = view.cluster.refusal().filter(|_| !view.serves() && !own.is_intact()) {
         return Some(ask_peers(&format!("{CREDENTIALS}. {endpoint} runs, and does not admit this client: {why}")));
+    }
+    if facts.is_left_out && (view.is_sound(own) || !view.serves()) {
+        let text = "A recovery has made a new cluster without this member, which therefore does not start.";
+        found.plan(Critical, "history", &member, text);
+        let note = facts.data_dir.join(LEFT_OUT_PATH);
+        let allow = format!("mv {} {}", quoted(&note), quoted(with_suffix(&note, ".old")));
+        next.steps.insert(0, Step::run("Allow it to start", allow).on(own.name()));
+        next.loss.get_or_insert_default().add("Whatever only the recovered cluster has.");
+        let ask = ask_peers("Repeat this with the client URLs of the recovered cluster as --endpoints");
+        return Some(ask.or(When::Unwanted, "Only if the recovered cluster is stopped for good", next));
     }
     // Only a peer can have shown that the files are an old copy. These list none, so they began a second cluster.
     if own.waits_as("old-copy") && view.all().count() == 1 && view.listed().len() <= 1 {

@@ -14,6 +14,8 @@ use super::view::View;
 
 /// A part of the text of `boot::Error::LogMissing`.
 const NO_LOG: &str = "there is no write-ahead log in";
+/// A part of the refusal of `precheck::check`.
+const NO_PLACE: &str = "but --max-learners";
 const WAIT: &str = "Wait, and do not restart it. Its log shows the progress";
 const COMPACTED: &str = "Earlier revisions of the keys, so watchers must read again.";
 /// The free space with which a member replaces a damaged segment.
@@ -121,7 +123,8 @@ impl Planner<'_> {
         let sponsors = |peer: &Member| peer.status.auto_rejoin && peer.status.repairs_refused.is_none();
         let is_wanted = patient.is_empty() || view.rival_of(patient).is_none() && view.entry_of(patient).is_some();
         if status.auto_rejoin && !patient.runs() && is_wanted && view.serves() && view.sound_voters().any(sponsors) {
-            return Some(Next::new(format!("Let {name} repair itself"), vec![Step::new(Kind::Wait, WAIT)]));
+            let wait = Next::new(format!("Let {name} repair itself"), vec![Step::new(Kind::Wait, WAIT)]);
+            return Some(self.free_learner_place(patient).unwrap_or(wait));
         }
         let helps = |peer: &Member| peer.status.auto_repair && peer.status.repairs_refused.is_none();
         let is_of_store = status.waiting.as_ref().map_or(patient.is_damaged(), |waiting| waiting.kind == "store");
@@ -134,6 +137,26 @@ impl Planner<'_> {
             false => Step::new(Kind::Wait, WAIT),
         };
         Some(Next::new(format!("Let {name} fetch its data from a peer"), vec![step]))
+    }
+
+    /// `None` unless a learner that will not ask for a vote keeps the patient from rejoining.
+    fn free_learner_place(&self, patient: &Member) -> Option<Next> {
+        patient.status.waiting.as_ref().filter(|waiting| waiting.reason.contains(NO_PLACE))?;
+        let is_rejoining = |it: &Listed| self.has_rejoined(it) && self.view.runs(it);
+        let learner = self.view.learners().find(|it| !patient.is_in_place_of(it) && !is_rejoining(it))?;
+        let remove = Step { kind: Kind::Manual, ..self.steps.remove(learner) };
+        let remove = remove.noting("If it is needed, promote it instead, or raise --max-learners");
+        let summary =
+            format!("Free the place of the learner {}, so that {} can rejoin", learner.name(), patient.name());
+        Some(Next::new(summary, vec![remove]))
+    }
+
+    /// Whether `--auto-rejoin` has added this learner in the place of a voter.
+    fn has_rejoined(&self, learner: &Listed) -> bool {
+        let number = |hex: &str| u64::from_str_radix(hex, 16).unwrap_or(0);
+        let (id, peer_urls) = (number(&learner.id), learner.peer_urls.clone());
+        let entry = membership::Member { id, peer_urls, is_learner: true, ..Default::default() };
+        is_to_be_promoted(number(&self.view.best.status.cluster_id), &entry)
     }
 
     fn with_quorum(&self, patient: Option<&Member>) -> Option<Next> {
@@ -157,12 +180,10 @@ impl Planner<'_> {
     }
 
     fn promote(&self, learner: &Listed) -> Next {
-        let (name, number) = (learner.name(), |hex: &str| u64::from_str_radix(hex, 16).unwrap_or(0));
+        let name = learner.name();
         let promote = Next::new(format!("Give {name} its vote"), vec![self.steps.promote(&learner.id)]);
-        let (id, peer_urls) = (number(&learner.id), learner.peer_urls.clone());
-        let entry = membership::Member { id, peer_urls, is_learner: true, ..Default::default() };
         let rejoins = self.view.member(&learner.id).is_some_and(|member| member.status.auto_rejoin);
-        if !(rejoins && is_to_be_promoted(number(&self.view.best.status.cluster_id), &entry)) {
+        if !(rejoins && self.has_rejoined(learner)) {
             return promote;
         }
         let wait = Next::new(format!("Let {name} catch up, and ask for its vote"), vec![Step::new(Kind::Wait, WAIT)]);

@@ -118,7 +118,7 @@ fn absent(view: &View, shell: &Shell, found: &mut Findings) {
             continue;
         }
         let Some(url) = listed.client_urls.first() else {
-            found.plan(Warning, "quorum", name, "It is listed, and has never started in this cluster.");
+            found.plan(Warning, view.area(&[&listed.id]), name, "It is listed, and has never started in this cluster.");
             continue;
         };
         let error = view.cluster.silent.iter().find(|(endpoint, _)| listed.is_at(endpoint));
@@ -192,7 +192,9 @@ fn replicas(view: &View, found: &mut Findings) {
                 None => "It is a replica, and its lag is not known.".to_owned(),
             };
             found.add(Info, "replicas", name, &text).advise("It needs no vote");
-            found.skip(name, "its hash", "a replica compares that itself, with --corrupt-check-time");
+            if !view.cluster.data.compared_replicas.contains(&member.endpoint) {
+                found.skip(name, "its hash", "it and a sound voter have not answered for the same revisions");
+            }
         }
     }
 }

@@ -60,9 +60,9 @@ impl Steps<'_> {
         let others = Vec::from_iter(view.listed().iter().filter(|it| entry.is_none_or(|entry| entry.id != it.id)));
         let peers = others.iter().filter(|other| !other.is_replica || view.takes_learner_place(other)).count();
         let are_others_sound = view.sound_voters().count() == peers && peers >= view.needed();
-        // An entry without a name has not told its role.
-        let is_replica =
-            entry.filter(|it| !it.name.is_empty()).map_or(patient.is_replica(), |it| view.is_replica(&it.id));
+        // An entry without a name may have been added without its role.
+        let is_replica = entry.is_some_and(|it| view.is_replica(&it.id))
+            || entry.is_none_or(|it| it.name.is_empty()) && patient.is_replica();
         let mut steps = Vec::new();
         let wanted = wanted_bytes(self.helper().store_bytes());
         if let Some(free) = patient.status.disk_free_bytes.filter(|free| *free < wanted) {
@@ -87,7 +87,8 @@ impl Steps<'_> {
                 steps.extend(self.settle());
                 steps.extend(entry.map(|entry| self.remove(entry)));
                 steps.extend(stop(patient));
-                let role = if is_replica || self.has_place_for_learner(&others) { "--learner " } else { "" };
+                let role = if self.has_place_for_learner(&others) { "--learner " } else { "" };
+                let role = if is_replica { "--replica " } else { role };
                 let list = if urls.is_empty() { "URL".to_owned() } else { quoted(urls.join(",")) };
                 let add = self.ctl(&format!("member add {role}--peer-urls={list} {}", argument(name)));
                 let kind = if urls.is_empty() { Kind::Manual } else { Kind::Run };

@@ -17,6 +17,8 @@ use crate::security;
 /// An outdated member names members that name further ones.
 const MOST_ROUNDS: usize = 3;
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
+/// Follows the peer URL of a learner in the reason of a waiting member.
+const OF_LEARNER: &str = ": it is a learner";
 
 /// Asks the members at the endpoints of `settings`, and all that they know.
 pub(super) async fn take(settings: &mut Settings, flags: &Flags) -> Cluster {
@@ -45,7 +47,13 @@ pub(super) async fn take(settings: &mut Settings, flags: &Flags) -> Cluster {
             member.status.members.iter().filter(|listed| listed.client_urls.is_empty() && member.refuses(&listed.id))
         });
         let unfound = refused.filter(|listed| !cluster.members.iter().any(|member| member.is_in_place_of(listed)));
-        for url in client_urls(settings, &Vec::from_iter(unfound.flat_map(|listed| listed.peer_urls.clone()))).await {
+        let mut peer_urls = Vec::from_iter(unfound.flat_map(|listed| listed.peer_urls.clone()));
+        // Emptied voters know a replica, which may have the last copy, only as a caller.
+        if cluster.members.iter().all(Member::is_empty) {
+            let reasons = cluster.members.iter().flat_map(|it| &it.status.waiting).flat_map(|it| it.reason.split("; "));
+            peer_urls.extend(reasons.filter_map(|reason| Some(reason.split_once(OF_LEARNER)?.0.to_owned())));
+        }
+        for url in client_urls(settings, &peer_urls).await {
             if !asked.iter().chain(&unasked).any(|known| host(known) == host(&url)) {
                 unasked.push(url);
             }

@@ -249,14 +249,16 @@ impl<'a> View<'a> {
         self.voters().count() / 2 + 1
     }
 
-    /// Whether its data is not the majority's. A comparison that has found a difference overrules the alarm `CORRUPT`,
+    /// Whether its data is not the majority's. A difference between the voters' hashes overrules the alarm `CORRUPT`,
     /// which a leader with wrong data raises against sound members.
     pub(super) fn differs(&self, member: &Member) -> bool {
         let mut alarms = self.running().flat_map(Member::alarms);
-        match &self.cluster.data.different[..] {
-            [] => alarms.any(|alarm| alarm.alarm == "CORRUPT" && alarm.member_id == member.status.member_id),
-            different => different.iter().any(|(endpoint, _)| *endpoint == member.endpoint),
-        }
+        let is_different =
+            |it: &Member| self.cluster.data.different.iter().any(|(endpoint, _)| *endpoint == it.endpoint);
+        let is_overruled = self.all().any(|it| !it.is_replica() && is_different(it));
+        is_different(member)
+            || !is_overruled
+                && alarms.any(|alarm| alarm.alarm == "CORRUPT" && alarm.member_id == member.status.member_id)
     }
 
     /// Whether the member can stay in the kept history with the files that it has.
