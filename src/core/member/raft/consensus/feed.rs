@@ -21,8 +21,8 @@ pub(super) struct Feed {
     held: BTreeMap<u64, Message>,
     /// The responses since the last tick.
     responses: usize,
-    /// The index in the last response that was sent.
-    acknowledged: u64,
+    /// The term and the index of the last response that was sent; `None` if that was a rejection.
+    acknowledged: Option<(u64, u64)>,
 }
 
 impl Feed {
@@ -45,9 +45,11 @@ impl Feed {
         out.extend(self.held.remove(&response.to()).filter(|earlier| !is_covered(earlier)));
         self.responses += 1;
         // The leader stops sending if too many appends lack a response. Each of them has at least one entry.
-        let is_due = response.index().abs_diff(self.acknowledged) >= MAX_INFLIGHT_MESSAGES.get_u64() / 8;
-        if response.reject() || self.responses == 1 || is_due {
-            self.acknowledged = response.index();
+        let is_near = |index| response.index().abs_diff(index) < MAX_INFLIGHT_MESSAGES.get_u64() / 8;
+        // In a new term and after a rejection, the leader sends nothing more until it has a response.
+        let may_wait = self.acknowledged.is_some_and(|(term, index)| term == response.term() && is_near(index));
+        if response.reject() || self.responses == 1 || !may_wait {
+            self.acknowledged = (!response.reject()).then_some((response.term(), response.index()));
             out.push(response);
         } else {
             self.held.insert(response.to(), response);
