@@ -18,6 +18,14 @@ fn a_history_is_read_back_from_its_text_and_other_texts_are_refused() {
 }
 
 #[test]
+fn of_two_recoveries_of_one_history_neither_succeeds_the_other() {
+    let [former, first, second, later] =
+        [0, 1 << 32 | 5, 1 << 32 | 9, 2 << 32 | 1].map(|recovery| History { origin: 1, seal: 3, recovery });
+    assert!(first.differs(second) && !first.succeeds(second) && !second.succeeds(first));
+    assert!(first.succeeds(former) && later.succeeds(second) && !former.succeeds(first));
+}
+
+#[test]
 fn a_change_begins_only_if_it_can_finish() {
     let add = Addition { learners: 0, max_learners: 1, store_bytes: 3 << 20, free_bytes: None };
     for (stay, addition, expected) in [

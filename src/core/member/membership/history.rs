@@ -7,7 +7,7 @@
 //! | --- | --- | --- |
 //! | origin | when a restored store boots for the first time | a hash of its content, whichever tool has restored it |
 //! | seal | by the first publication in the cluster | its request ID, which is random |
-//! | recovery | by the entries of `--force-new-cluster` | a higher number, by a random amount |
+//! | recovery | by the entries of `--force-new-cluster` | a higher number: a count of recoveries, and random bits |
 //!
 //! If an etcd or an earlier release has published first, the cluster takes [`History::INHERITED`] once all its members
 //! have published that they have no identity.
@@ -31,6 +31,8 @@ pub const KEY: &[u8] = b"lockstepHistory";
 const ENTRY_PREFIX: &str = "history:";
 /// The origin of a history that began without data.
 const EMPTY: u64 = 1;
+/// The low bits of `recovery`, which tell apart two recoveries of one history. The high bits count the recoveries.
+const RANDOM_BITS: u32 = 32;
 
 /// Origin and seal are 0 while they are not known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -82,9 +84,9 @@ impl History {
             || differ(self.seal, other.seal) && !mutation!(SealIgnored)
     }
 
-    /// Whether a member of `former` was forced into this history.
+    /// Whether a member of `former` was forced into this history. Of two recoveries of one history, neither succeeds.
     pub fn succeeds(self, former: History) -> bool {
-        !self.is_unrelated(former) && self.recovery > former.recovery
+        !self.is_unrelated(former) && self.recovery >> RANDOM_BITS > former.recovery >> RANDOM_BITS
     }
 
     /// Of two records of one member's history, the one that knows more.
@@ -189,8 +191,8 @@ impl Membership {
             _ if self.has_served() => History::INHERITED,
             pending => History { seal: random | 1, ..pending },
         };
-        let amount = if mutation!(RecoveryKeepsHistory) { 0 } else { random + 1 };
-        History { recovery: former.recovery.saturating_add(amount), ..former }
+        let recovery = (former.recovery | ((1 << RANDOM_BITS) - 1)).saturating_add(1 + random % (1 << RANDOM_BITS));
+        if mutation!(RecoveryKeepsHistory) { former } else { History { recovery, ..former } }
     }
 
     /// After a snapshot. That of an etcd or an earlier release has no history, or a stale one.
