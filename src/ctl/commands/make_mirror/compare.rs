@@ -174,9 +174,13 @@ impl Mirror {
             let earlier = RangeRequest { revision: revision - (1 << step), count_only: true, ..self.source.all() };
             self.source.range(earlier).is_ok_and(|answer| answer.count as u64 * 2 >= copy_keys)
         });
+        // Heartbeats outside the prefix would pass for the revisions of lost keys.
+        if had_them || is_anew && !self.source.prefix.is_empty() {
+            return Ok(!had_them);
+        }
         // The lost keys took a revision each, or at most those that were mirrored. Heartbeats do not count.
         let needed = ((copy_keys - keys) as i64).min(if is_anew { i64::MAX } else { self.next - 1 });
-        Ok(!had_them && revision - Reader::new(&self.source, revision).count_updates()? < needed)
+        Ok(revision - Reader::new(&self.source, revision).count_updates()? < needed)
     }
 }
 

@@ -65,6 +65,7 @@ impl Mirror {
                 if self.side_in_doubt().is_some() || self.source.failures.get() != failures {
                     return Ok(true);
                 }
+                self.correct_late_writes()?;
                 probe_at = Instant::now() + PROBE_INTERVAL;
             }
             let Ok(answer) = block_on(async { timeout_at(probe_at, answers.message()).await }) else { continue };

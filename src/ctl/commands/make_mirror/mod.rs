@@ -2,18 +2,20 @@
 //!
 //! The mirror compares both sides and writes the difference. Then it follows a watch, until a compaction or a restore
 //! calls for another comparison. As in etcd, leases are not copied. If it is unknown whether a write has reached the
-//! destination, the write is repeated: this changes no values there, but may add revisions.
+//! destination, the write is repeated, which may add revisions.
 //!
 //! ```text
 //! side     requests to one cluster, whether it was restored, and which revisions the mirror wrote
 //! compare  writes the difference, or prints it for `--check`
 //! follow   copies the events of the watch
 //! codec    decodes them one at a time
+//! late     corrects a write that arrives after its repetition
 //! ```
 
 mod codec;
 mod compare;
 mod follow;
+mod late;
 mod side;
 
 use std::io::IsTerminal;

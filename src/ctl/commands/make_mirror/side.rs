@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lockstep_host::client::{Channel, kv, maintenance};
-use lockstep_proto::etcdserverpb::response_op::Response::ResponseDeleteRange;
+use lockstep_proto::etcdserverpb::request_op::Request::RequestRange;
+use lockstep_proto::etcdserverpb::response_op::Response::{ResponseDeleteRange, ResponseRange};
 use lockstep_proto::etcdserverpb::{
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, StatusRequest, TxnRequest, TxnResponse,
 };
@@ -35,6 +36,10 @@ const LOGINS_MAX: u32 = 3;
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Older runs of the mirror's revisions are forgotten, and count as written by others.
 const RUNS_MAX: usize = 1 << 16;
+/// Older txns without an answer are forgotten.
+const UNANSWERED_MAX: usize = 16;
+/// etcd's default for `--max-txn-ops`.
+const READS_MAX: usize = 128;
 
 /// What is known about a side's history since the last comparison began.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +64,9 @@ pub(super) struct Side {
     is_patient: bool,
     /// The revisions that the mirror has written or may overwrite, as ascending runs.
     own: RefCell<VecDeque<Range<i64>>>,
+    /// The txns of which an attempt got no answer, and the revision up to which they were looked for.
+    unanswered: RefCell<VecDeque<Vec<KeyValue>>>,
+    looked_at: Cell<i64>,
     /// The revision at which the connection was given up, until the history has been verified.
     lost_at: Cell<Option<i64>>,
     last_header: Cell<Option<ResponseHeader>>,
@@ -77,6 +85,8 @@ impl Side {
             failures: Cell::new(0),
             is_patient,
             own: RefCell::default(),
+            unanswered: RefCell::default(),
+            looked_at: Cell::new(0),
             lost_at: Cell::default(),
             last_header: Cell::default(),
             last_warning: RefCell::default(),
@@ -131,6 +141,11 @@ impl Side {
         };
         self.observe(header)?;
         let revision = self.revision();
+        if self.failures.get() > failures {
+            let mut unanswered = self.unanswered.borrow_mut();
+            unanswered.push_front(changes.to_vec());
+            unanswered.truncate(UNANSWERED_MAX);
+        }
         // Attempts without an answer may have made revisions, too.
         for mod_revision in (before + 1..=revision).take((self.failures.get() - failures) as usize) {
             let attempt = KeyValue { mod_revision, ..last.clone() };
@@ -157,8 +172,28 @@ impl Side {
     /// Whether no other client can have left a key in this state. Any of their revisions may have deleted a key.
     pub(super) fn owns(&self, found: Option<&KeyValue>) -> bool {
         let (first, last) = found.map_or((0, self.revision()), |kv| (kv.mod_revision, kv.mod_revision));
-        let own = self.own.borrow();
-        own.get(own.partition_point(|run| run.end <= last)).is_some_and(|run| run.start <= first)
+        self.owns_all(first, last)
+    }
+
+    /// The txns that may still have been on their way, if a revision since the last call is not the mirror's own.
+    pub(super) fn unanswered_after_others(&self) -> VecDeque<Vec<KeyValue>> {
+        let (first, last) = (self.looked_at.replace(self.revision()) + 1, self.revision());
+        if first > last || self.owns_all(first, last) { VecDeque::new() } else { self.unanswered.borrow().clone() }
+    }
+
+    /// The newest state of each key.
+    pub(super) fn read_all(&self, keys: impl Iterator<Item = Bytes>) -> Result<Vec<Option<KeyValue>>, Failure> {
+        let get = |key| RequestOp { request: Some(RequestRange(RangeRequest { key, ..Default::default() })) };
+        let mut found = Vec::new();
+        for gets in Vec::from_iter(keys.map(get)).chunks(READS_MAX) {
+            let answer = self.txn(&TxnRequest { success: gets.to_vec(), ..Default::default() })?;
+            self.observe(answer.header)?;
+            found.extend(answer.responses.into_iter().map(|op| match op.response {
+                Some(ResponseRange(mut range)) => range.kvs.pop(),
+                _ => None,
+            }));
+        }
+        Ok(found)
     }
 
     /// Keeps the newest change as the witness.
@@ -191,6 +226,11 @@ impl Side {
 
     fn revision(&self) -> i64 {
         self.last_header.get().unwrap_or_default().revision
+    }
+
+    fn owns_all(&self, first: i64, last: i64) -> bool {
+        let own = self.own.borrow();
+        own.get(own.partition_point(|run| run.end <= last)).is_some_and(|run| run.start <= first)
     }
 
     fn record(&self, written: &KeyValue) {

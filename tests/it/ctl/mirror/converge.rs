@@ -1,6 +1,10 @@
 //! The mirror ends equal after kills, compactions and restores, and deletes only what it may.
 
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -199,6 +203,11 @@ fn pruning_needs_the_flag_and_a_credible_source() {
              start --prune; says lost its data; copy has a",
             "fill h 1 1; ".repeat(12)
         ),
+        &format!(
+            "fill k 20 1; start --prefix k; copy has k9; kill; wipe; put k0 1; {}start --prune --prefix k; \
+             says lost its data; copy has k9",
+            "fill h 1 1; ".repeat(24)
+        ),
         "fill k 300 1; start; equal; kill; del k --prefix; start --prune; says pruned at the destination: 300; equal",
         "fill k 300 1; start --prune; watched; pause; restart; del k --prefix; put c 1; compact; resume; equal",
         "start; equal; kill; start --prune --rev 3; says pruned at the destination: 0; never Warning",
@@ -208,6 +217,51 @@ fn pruning_needs_the_flag_and_a_credible_source() {
         "copy put n 1; copy put m/x 1; copy put z 1; start --prune --prefix a --dest-prefix m/; copy has m/; \
          make-mirror @ --check --prefix a --dest-prefix m/; copy has n; copy has z",
     ]);
+}
+
+#[test]
+fn a_write_that_arrives_after_its_repetition_is_corrected() {
+    for (held, later) in [("put a stray", "put a 2"), ("put stray 1", "del stray"), ("del stray", "put stray 2")] {
+        let mut sites = Sites::lockstep();
+        sites.run(if held.starts_with("del") { "put stray 1; copy put stray 1" } else { "put a 1" });
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let command = sites.command(0, &format!("make-mirror {}", listener.local_addr().unwrap()));
+        let (address, (hold, holding)) = (sites.sides[1].endpoints().replace("http://", ""), mpsc::channel());
+        let is_armed = Arc::new(AtomicBool::new(false));
+        let is_awaited = is_armed.clone();
+        std::thread::spawn(move || {
+            for mirror in listener.incoming() {
+                let (member, is_awaited, hold) = (TcpStream::connect(&address), is_awaited.clone(), hold.clone());
+                std::thread::spawn(move || relay(mirror?, member?, &is_awaited, &hold));
+            }
+        });
+        sites.mirror = Some(process::start(command));
+        sites.run("watched");
+        is_armed.store(true, Ordering::SeqCst);
+        sites.run(&format!("{held}; {later}; put z 1; copy has z"));
+        let (mut member, bytes) = holding.recv().unwrap();
+        member.write_all(&bytes).unwrap();
+        sites.run("says a late write has outdated; equal");
+    }
+}
+
+/// Keeps the first bytes with `stray` from the member, and tells the mirror that the connection has ended.
+fn relay(
+    mut mirror: TcpStream,
+    mut member: TcpStream,
+    is_awaited: &AtomicBool,
+    hold: &mpsc::Sender<(TcpStream, Vec<u8>)>,
+) -> io::Result<()> {
+    let (mut from, mut to, mut bytes) = (member.try_clone()?, mirror.try_clone()?, [0; 1 << 16]);
+    std::thread::spawn(move || io::copy(&mut from, &mut to));
+    while let count @ 1.. = mirror.read(&mut bytes)? {
+        if bytes[..count].windows(5).any(|word| word == b"stray") && is_awaited.swap(false, Ordering::SeqCst) {
+            hold.send((member, bytes[..count].to_vec())).unwrap();
+            return mirror.shutdown(Shutdown::Both);
+        }
+        member.write_all(&bytes[..count])?;
+    }
+    Ok(())
 }
 
 #[test]
