@@ -2,7 +2,7 @@
 //! compares hashes before it serves clients, and does not start if its hash differs. With `--corrupt-check-time`,
 //! the leader compares hashes periodically, and raises the alarm `CORRUPT` for a member whose hash differs. While
 //! this alarm is raised, the cluster refuses writes, compactions, and requests to grant or revoke a lease. So a replica
-//! is left out. It runs the periodic checks for itself, and gives up its store if that differs.
+//! is left out. It runs the periodic checks for itself, and stops if its data differs.
 //!
 //! This module starts the checks, and logs their results. [`corruption`] decides.
 
@@ -25,7 +25,9 @@ use crate::node::{Clearance, Node};
 use crate::peer::{HashError, PeerHash, Peers};
 use crate::pool::blocking::run_blocking;
 
-const REPLICA_DIFFERS: &str = "the data of this replica differs from that of the voters";
+pub(super) const REPLICA_DIFFERS: &str = "the data of this replica differs from that of the voters. Either its store \
+    is corrupt, or they have lost acknowledged writes, as after a start from an old copy. Keep this directory, which \
+    may have these writes";
 
 /// Returns the hash of the history up to `revision` (inclusive), or of the whole history if `revision` is 0. As in
 /// etcd, this is the hash from before the compaction if `revision` was compacted recently. Also returns the newest
@@ -105,11 +107,6 @@ pub(crate) async fn check_initially(
 pub(crate) async fn check_every(node: Arc<Node>, interval: Duration, give_up: Fatal) {
     let local = format!("{:x}", node.member_id);
     info!("local-member-id" = %local, interval = ?interval, "enabled corruption checking");
-    check_after(node, || sleep(interval), give_up).await;
-}
-
-/// Compares the hashes each time that `wait` returns.
-pub(super) async fn check_after<F: Future<Output = ()>>(node: Arc<Node>, mut wait: impl FnMut() -> F, give_up: Fatal) {
     let log = |note, _: &[PeerAnswer]| match note {
         Note::HashesCompared(findings) => {
             findings.mismatches.iter().for_each(log_mismatch);
@@ -122,7 +119,7 @@ pub(super) async fn check_after<F: Future<Output = ()>>(node: Arc<Node>, mut wai
         }
         _ => {}
     };
-    routine::run(&node, PeriodicCheckJob::new(node.member_id, 0), |_| wait(), log).await;
+    routine::run(&node, PeriodicCheckJob::new(node.member_id, whole_ms(interval)), sleep, log).await;
 }
 
 fn log_mismatch(&Mismatch { member, rule, ours, theirs }: &Mismatch) {
@@ -224,7 +221,12 @@ fn log_verdict(revision: i64, peers: usize, verdict: Verdict) {
 }
 
 /// Answers a peer's request for this member's hash. If the request is refused, the error is the text for the peer.
+///
+/// A replica asks for revision 0, and relies on an answer that includes all writes before its question.
 pub(crate) async fn answer(node: &Arc<Node>, revision: i64) -> Result<PeerHash, String> {
+    if revision == 0 {
+        node.confirm().await.map_err(|error| error.to_string())?;
+    }
     match hash_kv(node, revision).await {
         Ok((hash, newest)) => Ok(PeerHash {
             cluster_id: node.cluster_id,

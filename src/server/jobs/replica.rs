@@ -1,19 +1,27 @@
 //! `--replica`: keeps the cluster informed of this member's role, and handles its times without a leader.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use lockstep_core::member::jobs::corruption::{Comparison, Reached, compare_replica};
 use lockstep_core::member::leaderless::STREAM_ELECTIONS;
 use lockstep_core::member::membership::{Member, replica};
-use tokio::time::{sleep, timeout};
-use tracing::warn;
+use tokio::time::{sleep, sleep_until};
+use tracing::{info, warn};
 
-use super::{corruption, versions};
-use crate::node::Node;
+use super::corruption::REPLICA_DIFFERS;
+use super::routine::hashed;
+use super::versions;
 use crate::node::threads::Fatal;
+use crate::node::{Clearance, Node};
+use crate::peer::Transport;
+use crate::pool::blocking::run_blocking;
 
-/// Each check makes the voters hash their stores, so a link that flaps must not cause many.
-const CHECK_PAUSE: Duration = Duration::from_secs(60);
+/// Each check makes the voters hash their stores. So that a link that flaps causes little work, a pause follows that
+/// is this many times as long.
+const CHECK_REST: u32 = 10;
+/// The time for a voter to hash a large store.
+const HASH_LIMIT: Duration = Duration::from_secs(120);
 
 /// Call this once the member has published its attributes. Runs until the member stops.
 pub(crate) async fn keep_role(node: Arc<Node>, name: String, client_urls: Vec<String>) {
@@ -55,31 +63,56 @@ pub(crate) async fn until_cut_off(node: &Node, election: Duration) {
     }
 }
 
-/// Compares a replica's data with the voters' after its start, and after it was cut off. Voters that have returned to
-/// old copies meanwhile use their terms again, so the logs can seem to match.
-pub(crate) async fn check_returns(node: Arc<Node>, election: Duration, give_up: Fatal) {
-    let mut is_start = node.revision() > 1;
-    let wait = || {
-        let (node, is_start) = (node.clone(), std::mem::take(&mut is_start));
-        async move {
-            let mut leader = node.watch_leader();
-            let lasting_loss = async {
-                while leader.wait_for(|id| *id == 0).await.is_ok()
-                    && timeout(election, leader.wait_for(|id| *id != 0)).await.is_ok()
-                {}
-            };
-            if !is_start {
-                tokio::join!(lasting_loss, sleep(CHECK_PAUSE));
+/// Compares a replica's data with the voters' whenever a majority of them has connected anew. Voters that have returned
+/// to old copies meanwhile use their terms again, so the logs can seem to match.
+pub(crate) async fn check_returns(node: Arc<Node>, transport: Transport, election: Duration, give_up: Fatal) {
+    // An empty replica gets all of its data from the voters.
+    let mut checked_at = (node.revision() <= 1).then(|| Instant::now() + election);
+    while !node.is_stopping() {
+        let (membership, began) = (node.membership(), Instant::now());
+        let voters = Vec::from_iter(membership.voters());
+        let connected = Vec::from_iter(voters.iter().filter_map(|voter| transport.unbroken_since(voter.id)));
+        let have_stayed = connected.iter().filter(|since| Some(**since) <= checked_at).count();
+        let is_due = 2 * have_stayed <= voters.len() && 2 * connected.len() > voters.len();
+        // The answer of an etcd or an earlier release may lack the newest writes.
+        let applies =
+            replica::is_replica(&membership, node.member_id) && replica::unaware(&membership).next().is_none();
+        if is_due && applies && node.confirm().await.is_ok() {
+            let asked_at = Instant::now();
+            match compare_with_majority(&node, &voters).await {
+                Comparison::Equal => {
+                    info!(took = ?asked_at.elapsed(), "the data of this replica equals that of the voters");
+                    checked_at = Some(asked_at);
+                }
+                Comparison::Different => return give_up(REPLICA_DIFFERS.to_owned()),
+                Comparison::Incomparable => {}
             }
-            // A leader would raise alarms that nobody has asked for. Beside an etcd, no repair could follow.
-            let applies = || {
-                let membership = node.membership();
-                replica::is_replica(&membership, node.member_id) && replica::unaware(&membership).next().is_none()
-            };
-            while !applies() || node.confirm().await.is_err() {
-                sleep(election).await;
-            }
+            sleep((asked_at.elapsed() * CHECK_REST).min(HASH_LIMIT)).await;
         }
-    };
-    corruption::check_after(node.clone(), wait, give_up).await;
+        sleep_until((began + election).into()).await;
+    }
+}
+
+async fn compare_with_majority(node: &Arc<Node>, voters: &[&Member]) -> Comparison {
+    let mut results = Vec::new();
+    for voter in voters {
+        let result = compare_with(node, voter).await.unwrap_or_else(|error| {
+            warn!("remote-peer-id" = %format_args!("{:x}", voter.id), error, "failed to check hash KV");
+            Comparison::Incomparable
+        });
+        results.push(result);
+        if 2 * results.iter().filter(|other| **other == result).count() > voters.len() {
+            return result;
+        }
+    }
+    Comparison::Incomparable
+}
+
+async fn compare_with(node: &Arc<Node>, voter: &Member) -> Result<Comparison, String> {
+    let before = Reached::by(&node.newest(Clearance::MEMBER));
+    let theirs = hashed(node.peers().hash_kv(voter, 0, HASH_LIMIT).await.map_err(|error| error.to_string())?).kv;
+    node.confirm().await.map_err(|error| error.to_string())?;
+    let after = node.newest(Clearance::MEMBER);
+    let compared = run_blocking(move || compare_replica(before, theirs, &after)).await;
+    compared.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }

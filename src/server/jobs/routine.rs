@@ -9,6 +9,7 @@ use lockstep_core::member::jobs::quota::Usage;
 use lockstep_core::member::jobs::routine::{Action, Facts, Note, Outcome, Routine};
 use lockstep_core::member::membership::{Membership, replica};
 use lockstep_core::mvcc::{HashKv, read_newest};
+use tokio::time::Sleep;
 use tracing::warn;
 
 use crate::auth::caller::Caller;
@@ -24,10 +25,10 @@ pub(super) struct PeerAnswer {
 }
 
 /// Runs until the member stops. `log` gets each note, with the last answers of the peers.
-pub(super) async fn run<F: Future<Output = ()>>(
+pub(super) async fn run(
     node: &Arc<Node>,
     mut job: impl Routine,
-    mut rest: impl FnMut(Duration) -> F,
+    rest: fn(Duration) -> Sleep,
     mut log: impl FnMut(Note, &[PeerAnswer]),
 ) {
     let (mut action, mut notes, mut asked) = (Action::Rest, Vec::new(), Vec::new());

@@ -388,6 +388,11 @@ impl Transport {
         self.shared.peer(id)?.status.since()
     }
 
+    /// Like [`Transport::active_since`], but the end of any stream counts. The peer has not restarted since.
+    pub(crate) fn unbroken_since(&self, id: u64) -> Option<Instant> {
+        self.shared.peer(id)?.status.unbroken_since()
+    }
+
     /// Whether this peer has opened its stream from this member, and so knows this member's address.
     pub(crate) fn is_dialled_by(&self, id: u64) -> bool {
         self.shared.peer(id).is_some_and(|peer| peer.outbox(outbox::StreamKind::Message).is_attached())

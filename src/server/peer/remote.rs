@@ -310,6 +310,7 @@ impl Remote {
 
     /// A stream from or to this peer has ended.
     pub(super) fn disconnected(&self, shared: &Shared) {
+        self.status.end_stream();
         self.questions.disconnected();
         shared.handler.disconnected(self.id);
     }

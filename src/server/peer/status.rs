@@ -13,16 +13,27 @@ pub(super) struct PeerStatus {
     /// Whether the peer is active, and since when it is or is not.
     state: Mutex<(bool, Instant)>,
     disconnected: AtomicU64,
+    /// When a stream has last ended. The peer stays active if the next one is open at once.
+    stream_ended: Mutex<Option<Instant>>,
 }
 
 impl PeerStatus {
     pub(super) fn new(peer: String) -> PeerStatus {
-        PeerStatus { peer, state: Mutex::new((false, Instant::now())), disconnected: AtomicU64::new(0) }
+        let state = Mutex::new((false, Instant::now()));
+        PeerStatus { peer, state, disconnected: AtomicU64::new(0), stream_ended: Mutex::default() }
     }
 
     pub(super) fn since(&self) -> Option<Instant> {
         let (is_active, since) = self.state();
         is_active.then_some(since)
+    }
+
+    pub(super) fn unbroken_since(&self) -> Option<Instant> {
+        Some(self.since()?).max(*self.stream_ended.lock())
+    }
+
+    pub(super) fn end_stream(&self) {
+        *self.stream_ended.lock() = Some(Instant::now());
     }
 
     pub(super) fn state(&self) -> (bool, Instant) {

@@ -15,8 +15,8 @@ use lockstep_core::member::membership::guard::{Guard, Local};
 use lockstep_core::member::membership::version::Version;
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Input;
-use lockstep_core::member::repair::files::{Damage, Files};
-use lockstep_core::member::repair::{Cause, Part, with_doctor};
+use lockstep_core::member::repair::files::Files;
+use lockstep_core::member::repair::{Cause, with_doctor};
 use lockstep_core::member::watch::Options as WatchOptions;
 use lockstep_core::ports::network::Network;
 use lockstep_host::archive::Archive;
@@ -97,7 +97,7 @@ pub(super) struct Running {
     threads: MemberThreads,
     files: Files,
     /// Restarts for a new store, or else stops.
-    give_up_store: threads::Fatal,
+    stop_diverged: threads::Fatal,
     pub restart: Option<mend::Restart>,
     _helper: Arc<dyn Helper>,
 }
@@ -177,10 +177,8 @@ impl Running {
             let (data_dir, owner, restart) = (data_dir.clone(), owner.clone(), restart.clone());
             let (diagnosis, files, advice) = (diagnosis.clone(), files.clone(), Advice::new(config));
             Arc::new(move |reason: String| {
-                if diagnosis.cause() == Some(Cause::Diverged)
-                    && let Err(error) = files.set_divergence(&reason)
-                {
-                    warn!(%error, "failed to note that this member must not start again");
+                if diagnosis.cause() == Some(Cause::Diverged) {
+                    note_divergence(&files, &reason);
                 }
                 if let Some(damage) = diagnosis.cause().and_then(|cause| cause.damage(&reason)) {
                     restart(damage);
@@ -260,9 +258,10 @@ impl Running {
             };
             Archiving::start(setup, bucket, node.clone(), log, (config.election_ms, random_seed()))
         });
-        let (repair, stop) = (restart.clone(), fatal("fatal: shutting down, this member must not serve its data"));
-        let give_up_store = Arc::new(move |reason: String| {
-            repair(Damage { part: Part::Store, reason: reason.clone(), is_old_copy: false });
+        let (own_files, stop) = (files.clone(), fatal("fatal: shutting down, this member must not serve its data"));
+        // A repair of the store would keep the log, which may differ too, and give up what may be the last copy.
+        let stop_diverged = Arc::new(move |reason: String| {
+            note_divergence(&own_files, &reason);
             stop(reason);
         });
         let restart = matches!(owner, Owner::Process).then_some(restart);
@@ -277,7 +276,7 @@ impl Running {
             settings,
             threads,
             files,
-            give_up_store,
+            stop_diverged,
             restart,
             departure,
             _helper: helper,
@@ -328,7 +327,7 @@ impl Running {
             tokio::spawn(async move { node.defragment_at_start(threshold).await });
         }
         if let Some(interval) = config.compact_hash_check {
-            tokio::spawn(corruption::check_compactions(node.clone(), interval, self.give_up_store.clone()));
+            tokio::spawn(corruption::check_compactions(node.clone(), interval, self.stop_diverged.clone()));
         }
         if let Some(retention) = config.auto_compaction {
             tokio::spawn(compactor::run(node.clone(), retention));
@@ -338,11 +337,16 @@ impl Running {
         }
         if config.replica {
             let election = Duration::from_millis(config.election_ms);
-            tokio::spawn(replica::check_returns(node.clone(), election, self.give_up_store.clone()));
+            tokio::spawn(replica::check_returns(
+                node.clone(),
+                self.transport.clone(),
+                election,
+                self.stop_diverged.clone(),
+            ));
         }
         if config.corrupt_check_ms > 0 {
             let interval = Duration::from_millis(config.corrupt_check_ms);
-            tokio::spawn(corruption::check_every(node.clone(), interval, self.give_up_store.clone()));
+            tokio::spawn(corruption::check_every(node.clone(), interval, self.stop_diverged.clone()));
         }
     }
 
@@ -440,4 +444,10 @@ fn watch_setup(config: &Config, booted: &Booted) -> watching::Setup {
 
 pub(super) fn request_timeout(config: &Config) -> Duration {
     REQUEST_TIMEOUT + Duration::from_millis(2 * config.election_ms)
+}
+
+fn note_divergence(files: &Files, reason: &str) {
+    if let Err(error) = files.set_divergence(reason) {
+        warn!(%error, "failed to note that this member must not start again");
+    }
 }

@@ -49,7 +49,7 @@ fn wipe(member: &mut Process) {
     std::fs::remove_dir_all(&member.data_dir).expect("the data directory");
 }
 
-fn copy_dir(from: &Path, to: &Path) {
+pub(super) fn copy_dir(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp").success());
 }
 

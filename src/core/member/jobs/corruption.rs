@@ -6,6 +6,7 @@
 //! | [`compare`] | `--initial-corrupt-check` | the member does not start |
 //! | [`PeriodicCheck`] | `--corrupt-check-time` | the leader raises the alarm `CORRUPT` for one member |
 //! | [`CompactionCheck`] | the gate `CompactHashCheck` | the leader raises it for all members outside the majority |
+//! | [`compare_replica`] | `--replica` | the replica stops |
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 
 use super::alarm_request;
-use crate::mvcc::read::Error as StoreError;
+use crate::mvcc::read::{Error as StoreError, Read};
 use crate::mvcc::{HashKv, View};
 
 /// How long the other members get to hash a compaction, before an alarm is raised that names no member.
@@ -24,6 +25,13 @@ const HASHING_PAUSE_MS: u64 = 1_000;
 pub struct Hashed {
     pub kv: HashKv,
     pub revision: i64,
+}
+
+/// The revisions of a view. The view itself would keep old pages of the store in use.
+#[derive(Clone, Copy, Debug)]
+pub struct Reached {
+    revision: i64,
+    compact_revision: i64,
 }
 
 /// For each peer that was asked: its id, and its hash if it has returned one.
@@ -126,6 +134,12 @@ pub enum Verdict {
     /// Raise the alarm for these members. Without a majority, any member may be the corrupt one. As in etcd, the
     /// alarm then has the id 0.
     Corrupt(Vec<u64>),
+}
+
+impl Reached {
+    pub fn by(view: &View) -> Reached {
+        Reached { revision: view.rev(), compact_revision: view.compact_rev() }
+    }
 }
 
 impl Findings {
@@ -259,6 +273,21 @@ pub fn compare(ours: HashKv, theirs: HashKv) -> Comparison {
         return Comparison::Incomparable;
     }
     if ours.hash == theirs.hash { Comparison::Equal } else { Comparison::Different }
+}
+
+/// Compares a replica with a voter's hash of its whole history. The replica had reached `before` when it asked. The
+/// voter has then done a linearizable read, and after its answer the replica, which gave it the view `after`. So in one
+/// history, the voter's revisions lie between the two.
+pub fn compare_replica(before: Reached, theirs: HashKv, after: &View) -> Result<Comparison, StoreError> {
+    if !(before.revision..=after.rev()).contains(&theirs.hash_revision)
+        || !(before.compact_revision..=after.compact_rev()).contains(&theirs.compact_revision)
+    {
+        return Ok(Comparison::Different);
+    }
+    match after.hash_kv(theirs.hash_revision) {
+        Err(StoreError::Compacted) => Ok(Comparison::Incomparable),
+        ours => Ok(compare(ours?, theirs)),
+    }
 }
 
 /// The request that raises the alarm `CORRUPT` for a member.

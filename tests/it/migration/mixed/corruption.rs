@@ -201,7 +201,7 @@ fn users_log_in_and_are_changed_while_the_alarm_is_raised() {
 }
 
 #[test]
-fn a_corrupt_replica_fetches_another_store_and_raises_no_alarm() {
+fn a_corrupt_replica_stops_and_raises_no_alarm() {
     let Some(mut cluster) = Cluster::start(Kind::Etcd(Etcd::V37), 1) else { return };
     cluster.set(0, "key", VALUE);
     let at = add_learner(&mut cluster, &[]);
@@ -210,7 +210,6 @@ fn a_corrupt_replica_fetches_another_store_and_raises_no_alarm() {
     cluster.members[at].add_flags(&["--replica"]);
     replace(&mut cluster, at, tamper);
     cluster.members[at].wait_for_log("differs from that of the voters");
-    let get = || cluster.client(at).range(RangeRequest { key: "key".into(), ..Default::default() });
-    eventually("the voter's value", || get().is_ok_and(|found| found.kvs[0].value == VALUE));
+    assert!(!cluster.members[at].wait_end().success());
     assert_eq!(alarms(&cluster.client(0)), []);
 }
