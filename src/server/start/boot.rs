@@ -44,17 +44,12 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
         disks.lock_log(config)?;
         repairs.blocking(|files| files.finish_putting_aside(), "putting the damaged files aside").await?;
     }
-    let forces = config.is_forced_once || config.force_new_cluster && !is_force_left_over(repairs).await;
+    let forces = config.is_forced_once || config.force_new_cluster && obeys_force(repairs).await?;
     if let Some(reason) = files.divergence().filter(|_| !forces) {
         return Err(with_doctor(format!("member/diverged.json keeps this member from starting: {reason}")).into());
     }
-    let is_wanted = config.auto_rejoin && !forces && files.is_new_incarnation(&config.rejoin_incarnation);
-    if !forces && files.is_left_out() && !files.damage().is_some_and(|damage| damage.forbids_boot()) {
-        if !is_wanted {
-            return Ok(None);
-        }
-        disks.lock_log(config)?;
-        heed_note(repairs, mend::wanted_back()).await?;
+    if !forces && files.is_left_out() {
+        return Ok(None);
     }
     if let Some(damage) = files.damage().filter(|_| !forces) {
         disks.lock_log(config)?;
@@ -69,6 +64,7 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
             Ok(started) => return Ok(Some(started)),
             Err(error) => error,
         };
+        let is_wanted = config.auto_rejoin && !forces && files.is_new_incarnation(&config.rejoin_incarnation);
         if is_wanted && matches!(error, boot::Error::Removed(_)) {
             repairs.repair(mend::wanted_back(), Symptom::OldCopy).await?;
             continue;
@@ -80,14 +76,21 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
     }
 }
 
-async fn is_force_left_over(Repairs { files, dialer, .. }: &Repairs<'_>) -> bool {
-    let Some((history, noted)) = files.history().filter(|it| it.recovery > 0).zip(files.peers()) else { return false };
+/// `--force-new-cluster` would stop all other members, and they may have a quorum.
+async fn obeys_force(Repairs { config, files, dialer, .. }: &Repairs<'_>) -> Result<bool, Error> {
+    let history = files.history().filter(|it| it.recovery > 0 || config.replica);
+    let Some((history, noted)) = history.zip(files.peers()) else { return Ok(true) };
     let heard = join_all(noted.peer_urls.chunks(1).map(|url| listen_to(dialer, url))).await;
-    let is_left_over = rejoin::is_force_left_over(history, &noted, &heard);
-    if is_left_over {
+    if rejoin::is_force_left_over(history, &noted, &heard) {
         warn!("ignored --force-new-cluster, as the recovered cluster has a quorum: remove the flag, or stop its peers");
+        return Ok(false);
     }
-    is_left_over
+    if rejoin::does_majority_run(history, &noted, &heard) {
+        let text = "--force-new-cluster at this replica would stop its voters, and a majority of them runs: remove the \
+                    flag, or stop them first";
+        return Err(text.to_owned().into());
+    }
+    Ok(true)
 }
 
 /// Acts on the note that the last process has left about damage.

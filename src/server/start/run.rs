@@ -253,8 +253,7 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         if stopped == Stopped::Removed && leaver.lifecycle.is_left_out() {
             transport.pause();
             note_left_out(incarnation.files.clone()).await;
-        }
-        if let (Stopped::Removed, Some(restart)) = (&stopped, &restart) {
+        } else if let (Stopped::Removed, Some(restart)) = (&stopped, &restart) {
             incarnation.rejoin_if_new(restart);
             mend::rejoin_if_superseded(&leaver, restart).await;
         }

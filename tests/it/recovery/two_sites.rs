@@ -5,6 +5,7 @@ use std::fs;
 use serde_json::Value;
 
 use super::one_command::at;
+use super::repair::copy_dir;
 use super::replace::add_learner;
 use crate::util::cluster::{Cluster, Member, STEADY};
 use crate::util::ctl::Ctl;
@@ -134,6 +135,58 @@ fn doctor_names_the_learner_that_blocks_a_rejoin_and_the_replica_with_the_last_c
     }
 }
 
+/// The voter uses its term again, and its log overtakes the replica's. So Raft finds no conflict.
+#[test]
+fn a_replica_stops_and_keeps_its_files_if_the_voter_returns_to_an_old_copy() {
+    let entries = ["lease grant 900"; 8].join(";");
+    for (lost, later, is_frozen) in [
+        ("put a 2", "put a 3", false),
+        ("put a 2", "put a 3", true),
+        ("put a 2;put a 3", "lease grant 900", false),
+        ("compaction 2", "lease grant 900", false),
+    ] {
+        let mut cluster = sites(1, 1, &[]);
+        let (ctl, copy) = (at(&cluster, 0), cluster.dir().join("copy"));
+        let run = |lines: &str| lines.split(';').for_each(|line| drop(ctl.ok(line)));
+        cluster.members[0].terminate();
+        copy_dir(&cluster.members[0].data_dir, &copy);
+        cluster.members[0].restart();
+        run(lost);
+        cluster.value(1, "a");
+        if is_frozen {
+            cluster.members[1].signal(libc::SIGSTOP)
+        } else {
+            cluster.members[1].kill()
+        }
+        cluster.members[0].kill();
+        cluster.members[0].switch_to(cluster.kind, &copy);
+        cluster.members[0].restart();
+        run(&format!("{later};{entries}"));
+        let replica = &mut cluster.members[1];
+        if is_frozen {
+            replica.signal(libc::SIGCONT)
+        } else {
+            replica.spawn()
+        }
+        assert!(!replica.wait_end().success() && replica.log().contains("differs from that of the voters"), "{lost}");
+        assert!(replica.data_dir.join("member/diverged.json").exists() && !replica.data_dir.join("damaged").exists());
+    }
+}
+
+#[test]
+fn a_replica_is_not_forced_beside_running_voters() {
+    let mut cluster = sites(1, 1, &[]);
+    eventually("the note of its peers", || cluster.members[1].data_dir.join("member/peers.json").exists());
+    cluster.members[1].terminate();
+    cluster.members[1].add_flags(&["--force-new-cluster"]);
+    cluster.members[1].spawn();
+    assert!(!cluster.members[1].wait_end().success() && cluster.members[1].log().contains("would stop its voters"));
+    cluster.set(0, "a", "2");
+    cluster.members[0].kill();
+    cluster.members[1].restart();
+    cluster.set(1, "a", "3");
+}
+
 #[test]
 fn a_planned_move_loses_no_write() {
     let (cluster, mut load) = (sites(1, 1, &["--heartbeat-interval=100", STEADY]), Load::new());
@@ -204,11 +257,7 @@ fn a_first_site_that_returns_spoils_nothing_and_keeps_its_writes() {
     // A supervisor wants the voters back.
     for voter in &mut cluster.members[..3] {
         voter.add_flags(&["--rejoin-incarnation=2"]);
-        voter.spawn();
-    }
-    for voter in &mut cluster.members[..3] {
-        let is_out = || voter.log().contains("waits for its peers") || voter.process().exit_status().is_some();
-        eventually("it is kept out", is_out);
+        check_left_out(voter);
     }
     assert_eq!((ctl.ok("get a z"), ctl.revision()), ("a\n1\nb\n2\n".to_owned(), revision));
     assert_eq!(ctl.ok("member list").lines().count(), 1);

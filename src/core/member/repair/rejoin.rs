@@ -411,11 +411,16 @@ pub fn is_superseded(cluster_id: u64, own_history: History, own: &Member, heard:
     *theirs == cluster_id && successor.is_some_and(|it| rejoined_ids(cluster_id, &it.peer_urls).any(|id| id == it.id))
 }
 
-/// Whether `--force-new-cluster` is left over from the recovery that began this history: with this member, a majority
-/// of its voters runs. `heard` has the answers at the noted peer URLs.
+/// Whether `--force-new-cluster` is left over from the recovery that began this history.
 pub fn is_force_left_over(own: History, noted: &Peers, heard: &[Heard]) -> bool {
+    own.recovery > 0 && does_majority_run(own, noted, heard)
+}
+
+/// Whether, with this member, a majority of the voters of its history runs. `heard` has the answers at the noted peer
+/// URLs.
+pub fn does_majority_run(own: History, noted: &Peers, heard: &[Heard]) -> bool {
     let running = noted.peer_urls.iter().zip(heard).filter_map(|(url, heard)| match heard {
-        Heard::Cluster { members, history, .. } if *history == own && own.recovery > 0 => Some((url, members)),
+        Heard::Cluster { members, history, .. } if *history == own => Some((url, members)),
         _ => None,
     });
     let runs = |it: &&Member| it.id == noted.member_id || running.clone().any(|(url, _)| it.peer_urls.contains(url));

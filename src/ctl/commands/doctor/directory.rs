@@ -121,7 +121,8 @@ pub(super) fn judge(
         found.plan(Critical, "history", &member, text);
         let note = facts.data_dir.join(LEFT_OUT_PATH);
         let allow = format!("mv {} {}", quoted(&note), quoted(with_suffix(&note, ".old")));
-        next.steps.insert(0, Step::run("Allow it to start", allow).on(own.name()));
+        let allow = Step::run("Allow it to start", allow).noting("The other old members have such a file, too");
+        next.steps.insert(0, allow.on(own.name()));
         next.loss.get_or_insert_default().add("Whatever only the recovered cluster has.");
         let ask = ask_peers("Repeat this with the client URLs of the recovered cluster as --endpoints");
         return Some(ask.or(When::Unwanted, "Only if the recovered cluster is stopped for good", next));
