@@ -23,7 +23,8 @@ pub(super) fn was_there(transcripts: &[(String, Said)]) {
         ("watch", watch::FLAGS),
         ("lock", lock::FLAGS),
         ("elect", elect::FLAGS),
-        ("add", member::ADD_FLAGS),
+        // etcdctl has no `--replica`.
+        ("add", &member::ADD_FLAGS[..2]),
         ("update", member::UPDATE_FLAGS),
         ("add", user::ADD_FLAGS),
         ("get", user::GET_FLAGS),
