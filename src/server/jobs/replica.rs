@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use lockstep_core::member::jobs::corruption::{Comparison, Reached, compare_replica};
 use lockstep_core::member::leaderless::STREAM_ELECTIONS;
 use lockstep_core::member::membership::{Member, replica};
-use tokio::time::{sleep, sleep_until};
+use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::corruption::REPLICA_DIFFERS;
@@ -69,7 +69,7 @@ pub(crate) async fn check_returns(node: Arc<Node>, transport: Transport, electio
     // An empty replica gets all of its data from the voters.
     let mut checked_at = (node.revision() <= 1).then(|| Instant::now() + election);
     while !node.is_stopping() {
-        let (membership, began) = (node.membership(), Instant::now());
+        let membership = node.membership();
         let voters = Vec::from_iter(membership.voters());
         let connected = Vec::from_iter(voters.iter().filter_map(|voter| transport.unbroken_since(voter.id)));
         let have_stayed = connected.iter().filter(|since| Some(**since) <= checked_at).count();
@@ -87,9 +87,9 @@ pub(crate) async fn check_returns(node: Arc<Node>, transport: Transport, electio
                 Comparison::Different => return give_up(REPLICA_DIFFERS.to_owned()),
                 Comparison::Incomparable => {}
             }
-            sleep((asked_at.elapsed() * CHECK_REST).min(HASH_LIMIT)).await;
+            sleep((asked_at.elapsed() * CHECK_REST).min(HASH_LIMIT).max(election)).await;
         }
-        sleep_until((began + election).into()).await;
+        sleep(election / 10).await;
     }
 }
 
