@@ -210,7 +210,7 @@ fn from_survivor(settings: &Settings, survey: &Survey, archived_revision: i64) -
     // While the chosen member restarts, a second run must not find another survivor to make a cluster of.
     let leavers = dismiss(settings, survey.survivors.iter().filter(|other| other.member_id != best.member_id));
     drop(signals);
-    let revision = wait_for_restart(settings, best)?;
+    let revision = wait_for_restart(settings, best, best.revision + amount)?;
     emit(format!("{name} is a cluster of its own, at revision {revision}; all older ones are compacted.\n").as_bytes());
     if best.is_replica() {
         emit(format!("{name} is a voter now: remove --replica from its configuration.\n").as_bytes());
@@ -221,14 +221,14 @@ fn from_survivor(settings: &Settings, survey: &Survey, archived_revision: i64) -
     Ok(Summary { cluster_id, members, revision, is_raised: true, stops_old_members: true })
 }
 
-/// Returns the member's new revision.
-fn wait_for_restart(settings: &Settings, chosen: &Page) -> Result<i64, Failure> {
+/// Returns the member's new revision. With `--auto-rejoin`, others may have joined it before the first look.
+fn wait_for_restart(settings: &Settings, chosen: &Page, raised_revision: i64) -> Result<i64, Failure> {
     let (started, mut stages, name) = (Instant::now(), Stages::default(), chosen.name());
     while started.elapsed() < RESTART_LIMIT {
         if let Answer::Page(now) = block_on(probe::ask(settings, &chosen.url))
             && (&now.cluster_id, &now.member_id) == (&chosen.cluster_id, &chosen.member_id)
             && now.has_leader
-            && now.members.len() == 1
+            && (now.members.len() == 1 || now.revision >= raised_revision)
         {
             return Ok(now.revision);
         }
