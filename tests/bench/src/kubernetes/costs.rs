@@ -3,18 +3,17 @@
 
 use super::api_server::{ApiServer, Resource};
 use super::objects::Objects;
-use super::{Latencies, Plan, go};
+use super::{Plan, compaction, go};
 use crate::compare::Side;
 use crate::go::GoClient;
 use crate::large;
 use crate::servers::Cluster;
 use crate::streams::{Figures, on_this_thread};
 use crate::usage::await_calm_disk;
-use futures_util::future::{try_join, try_join_all};
-use std::cell::Cell;
+use futures_util::future::try_join_all;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
-use tokio::time::{sleep, sleep_until, timeout};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
 pub const VALUE_BYTES: usize = 2_500;
 const LARGE_VALUE_BYTES: usize = 500_000;
@@ -23,9 +22,6 @@ const MOST_READS: usize = 200_000;
 const API_SERVERS: usize = 3;
 /// Both servers commit their store within this time after the last write, except for less than 1 MiB.
 pub const SETTLED: Duration = Duration::from_millis(500);
-const LIGHT_INTERVAL: Duration = Duration::from_millis(10);
-/// The light client runs at least this long, because the p99 of a few requests means little.
-const LIGHT_TIME: Duration = Duration::from_secs(3);
 
 struct Cost {
     cpu_us: f64,
@@ -39,8 +35,7 @@ pub fn figures(plan: &Plan, side: &Side, members: usize, keys: usize) -> Result<
     (0..members).for_each(|member| cluster.kill(member));
     figures.push(("start after a kill, s", cluster.restart()?.as_secs_f64()));
     figures.push(("highest RSS of that start, MiB", cluster.memory_mib().1));
-    await_calm_disk(cluster.dir())?;
-    figures.extend(on_this_thread(compaction(plan, &cluster))?);
+    figures.extend(compaction::figures(plan, &cluster)?);
     await_calm_disk(cluster.dir())?;
     figures.push(("a new member catches up, s", cluster.add_learner(&side.program, large::QUOTA)?.as_secs_f64()));
     cluster.check()?;
@@ -123,33 +118,4 @@ async fn cost<T>(cluster: &Cluster, work: impl Future<Output = Result<T, String>
         cpu_us: (cluster.cpu_seconds() - cpu_s) * 1e6,
         written_kb: (cluster.written_bytes()? - bytes) as f64 / 1e3,
     })
-}
-
-async fn compaction(plan: &Plan, cluster: &Cluster) -> Result<Figures, String> {
-    let server = ApiServer::connect(&cluster.endpoints(), 1).await?.remove(0);
-    let (lease, revision) = (plan.resource(Objects::leases(), 1), server.revision().await?);
-    let usual = renew_during(&server, &lease, async { Ok(()) }).await?;
-    let during = renew_during(&server, &lease, server.compact(revision, true)).await?;
-    Ok(vec![("p99 of a light client, ms", usual), ("the same during a compaction, ms", during)])
-}
-
-/// Returns the p99 of a client that renews one node lease.
-async fn renew_during(
-    server: &ApiServer,
-    lease: &Resource,
-    work: impl Future<Output = Result<(), String>>,
-) -> Result<f64, String> {
-    let (latencies, is_done, started) = (Latencies::default(), Cell::new(false), Instant::now());
-    let renew = async {
-        let mut due = started;
-        while !is_done.get() || due < started + LIGHT_TIME {
-            sleep_until(due.into()).await;
-            server.put(lease, 0, 0, due).await?;
-            latencies.record(due);
-            due += LIGHT_INTERVAL;
-        }
-        Ok(())
-    };
-    try_join(renew, async { work.await.map(|()| is_done.set(true)) }).await?;
-    Ok(latencies.p99_ms())
 }

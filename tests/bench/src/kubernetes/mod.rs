@@ -5,7 +5,8 @@
 //! api_server  the requests that an API server sends
 //! go          the same requests through etcd's Go client
 //! costs       CPU, disk and time for one kind of request after the other
-//! quiet       the same for a nearly idle cluster
+//! compaction  a light client's latency during one, beside a probe of the disk
+//! quiet       the costs of a nearly idle cluster
 //! churn       memory and disk space over a long time
 //! plot        the chart of the README
 //! nodes       all kinds together at a fixed rate: how many nodes a store carries
@@ -18,6 +19,7 @@
 
 mod api_server;
 mod churn;
+mod compaction;
 mod costs;
 mod go;
 pub mod neighbours;
@@ -171,7 +173,11 @@ impl Default for Latencies {
 impl Latencies {
     /// Counts from the time at which a request was due, so that a server cannot hide a pause.
     fn record(&self, due: Instant) {
-        self.0.borrow_mut().record(due.elapsed().as_micros() as u64).expect("the histogram grows");
+        self.record_time(due.elapsed());
+    }
+
+    fn record_time(&self, took: Duration) {
+        self.0.borrow_mut().record(took.as_micros() as u64).expect("the histogram grows");
     }
 
     fn p99_ms(&self) -> f64 {
