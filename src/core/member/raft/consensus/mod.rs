@@ -15,6 +15,7 @@ mod feed;
 mod forwarded;
 mod handover;
 mod interface;
+mod notice;
 mod outcomes;
 mod pair;
 mod proposals;
@@ -614,7 +615,7 @@ impl Consensus {
         }
         let queued = self.node.raft.msgs.len();
         let is_read = inbound.get_msg_type() == MessageType::MsgReadIndex;
-        self.step_message(inbound);
+        self.step_silently(inbound);
         if is_read {
             self.spare_replicas(queued);
         }
