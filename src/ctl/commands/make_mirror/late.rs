@@ -15,14 +15,17 @@ impl Mirror {
         let (source, destination) = (&self.source, &self.destination);
         for txn in destination.unanswered_after_others() {
             // A user who may only write cannot look. Other errors show in the next request.
-            let Ok(found) = destination.read_all(txn.iter().map(|change| change.key.clone())) else { continue };
+            let Ok(found) = destination.read_all(&Vec::from_iter(txn.iter().map(|change| change.key.clone()))) else {
+                continue;
+            };
             let has_arrived = |(change, found): &(KeyValue, Option<KeyValue>)| {
                 is_made(change, found.as_ref()) && !destination.owns(found.as_ref())
             };
             let arrived = Vec::from_iter(txn.into_iter().zip(found).filter(has_arrived).map(|(change, _)| change));
             let name = |change: &KeyValue| change.key.slice(destination.prefix.len()..);
             // The watch delivers the changes up to this state again, and ends with it.
-            let wanted = source.read_all(arrived.iter().map(|change| source.change(&name(change), None).key))?;
+            let wanted =
+                source.read_all(&Vec::from_iter(arrived.iter().map(|it| source.change(&name(it), None).key)))?;
             let outdated = arrived.iter().zip(wanted).filter(|(change, wanted)| !is_made(change, wanted.as_ref()));
             let correct = |(change, wanted): (&KeyValue, Option<KeyValue>)| {
                 destination.change(&name(change), wanted.as_ref().map(|kv| &kv.value))

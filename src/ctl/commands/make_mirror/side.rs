@@ -36,10 +36,9 @@ const LOGINS_MAX: u32 = 3;
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Older runs of the mirror's revisions are forgotten, and count as written by others.
 const RUNS_MAX: usize = 1 << 16;
-/// Older txns without an answer are forgotten.
+/// Older txns without an answer are forgotten. Another client may write the same value, which would look like theirs.
 const UNANSWERED_MAX: usize = 16;
-/// etcd's default for `--max-txn-ops`.
-const READS_MAX: usize = 128;
+const UNANSWERED_LIMIT: Duration = Duration::from_secs(30 * 60);
 
 /// What is known about a side's history since the last comparison began.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,7 +64,7 @@ pub(super) struct Side {
     /// The revisions that the mirror has written or may overwrite, as ascending runs.
     own: RefCell<VecDeque<Range<i64>>>,
     /// The txns of which an attempt got no answer, and the revision up to which they were looked for.
-    unanswered: RefCell<VecDeque<Vec<KeyValue>>>,
+    unanswered: RefCell<VecDeque<(Instant, Vec<KeyValue>)>>,
     looked_at: Cell<i64>,
     /// The revision at which the connection was given up, until the history has been verified.
     lost_at: Cell<Option<i64>>,
@@ -143,7 +142,7 @@ impl Side {
         let revision = self.revision();
         if self.failures.get() > failures {
             let mut unanswered = self.unanswered.borrow_mut();
-            unanswered.push_front(changes.to_vec());
+            unanswered.push_front((Instant::now(), changes.to_vec()));
             unanswered.truncate(UNANSWERED_MAX);
         }
         // Attempts without an answer may have made revisions, too.
@@ -176,24 +175,29 @@ impl Side {
     }
 
     /// The txns that may still have been on their way, if a revision since the last call is not the mirror's own.
-    pub(super) fn unanswered_after_others(&self) -> VecDeque<Vec<KeyValue>> {
+    pub(super) fn unanswered_after_others(&self) -> Vec<Vec<KeyValue>> {
         let (first, last) = (self.looked_at.replace(self.revision()) + 1, self.revision());
-        if first > last || self.owns_all(first, last) { VecDeque::new() } else { self.unanswered.borrow().clone() }
+        let mut unanswered = self.unanswered.borrow_mut();
+        unanswered.retain(|(since, _)| since.elapsed() < UNANSWERED_LIMIT);
+        let have_others_written = first <= last && !self.owns_all(first, last);
+        unanswered.iter().filter(|_| have_others_written).map(|(_, txn)| txn.clone()).collect()
     }
 
     /// The newest state of each key.
-    pub(super) fn read_all(&self, keys: impl Iterator<Item = Bytes>) -> Result<Vec<Option<KeyValue>>, Failure> {
+    pub(super) fn read_all(&self, keys: &[Bytes]) -> Result<Vec<Option<KeyValue>>, Failure> {
         let get = |key| RequestOp { request: Some(RequestRange(RangeRequest { key, ..Default::default() })) };
-        let mut found = Vec::new();
-        for gets in Vec::from_iter(keys.map(get)).chunks(READS_MAX) {
-            let answer = self.txn(&TxnRequest { success: gets.to_vec(), ..Default::default() })?;
-            self.observe(answer.header)?;
-            found.extend(answer.responses.into_iter().map(|op| match op.response {
-                Some(ResponseRange(mut range)) => range.kvs.pop(),
-                _ => None,
-            }));
-        }
-        Ok(found)
+        let answer =
+            match self.txn(&TxnRequest { success: keys.iter().cloned().map(get).collect(), ..Default::default() }) {
+                Err(failure) if says(&failure, TOO_LARGE) && keys.len() > 1 => {
+                    let (first, second) = keys.split_at(keys.len() / 2);
+                    return Ok([self.read_all(first)?, self.read_all(second)?].concat());
+                }
+                answer => answer?,
+            };
+        self.observe(answer.header)?;
+        let found =
+            |op: ResponseOp| if let Some(ResponseRange(mut range)) = op.response { range.kvs.pop() } else { None };
+        Ok(answer.responses.into_iter().map(found).collect())
     }
 
     /// Keeps the newest change as the witness.
