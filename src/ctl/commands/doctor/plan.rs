@@ -371,7 +371,13 @@ impl Planner<'_> {
                 loss.add(&format!("THIS UNDOES THE {what} OF {names}."));
             }
             let source = if side.began() == "restored" { "the same file, or the directory" } else { "the directory" };
-            loss.add(&format!("To keep that history instead, restore all members from {source} of {names}."));
+            loss.add(&match side.may_be_mixed() {
+                true => format!(
+                    "{names} may have applied later writes of the voters on top of its own. Restore its directory into \
+                     a separate cluster, and copy the keys that you need."
+                ),
+                false => format!("To keep that history instead, restore all members from {source} of {names}."),
+            });
             loss.only_at.extend(side.0.iter().map(|member| member.name().to_owned()));
         }
         loss

@@ -78,7 +78,7 @@ impl<'a> Side<'a> {
         let has_more = |it: &&Member| it.reach() > self.revision() || !it.runs() && it.last().1 > self.best().last().1;
         let can_serve = other.serves() || other.best().status.members.len() == 1;
         let is_outvoted = can_serve && other.size() < self.size();
-        (self.began() == "empty" || other.best().waits_as("diverged"))
+        (self.began() == "empty" || other.best().waits_as("diverged") && !other.may_be_mixed())
             && has_served
             && other.0.iter().any(has_more)
             && !is_outvoted
@@ -90,6 +90,11 @@ impl<'a> Side<'a> {
         self.serves()
             && self.best().history().succeeds(other.best().history())
             && replicas.any(|replica| self.0.iter().any(|member| member.status.member_id == replica.id))
+    }
+
+    /// A replica notices a difference only after it has caught up.
+    pub(super) fn may_be_mixed(&self) -> bool {
+        self.best().waits_as("diverged") && self.best().is_replica()
     }
 
     /// Without its replicas.
