@@ -33,9 +33,17 @@ pub(super) const REPLICA_DIFFERS: &str = "the data of this replica differs from 
 /// etcd, this is the hash from before the compaction if `revision` was compacted recently. Also returns the newest
 /// revision of the store.
 pub(crate) async fn hash_kv(node: &Arc<Node>, revision: i64) -> Result<(HashKv, i64), StoreError> {
+    let kept = node.views.compaction_hashes().clone();
+    hash_by(node, move |view| kept.hash_kv(view, revision)).await
+}
+
+async fn hash_by(
+    node: &Arc<Node>,
+    hash: impl Fn(&View) -> Result<HashKv, StoreError> + Send + 'static,
+) -> Result<(HashKv, i64), StoreError> {
     let node = node.clone();
     run_blocking(move || {
-        let hash = |view: &Arc<View>| Ok((node.views.compaction_hashes().hash_kv(view, revision)?, view.rev()));
+        let hash = |view: &Arc<View>| Ok((hash(view)?, view.rev()));
         read_newest(|| node.newest(Clearance::MEMBER), hash)
     })
     .await
@@ -224,10 +232,14 @@ fn log_verdict(revision: i64, peers: usize, verdict: Verdict) {
 ///
 /// A replica asks for revision 0, and relies on an answer that includes all writes before its question.
 pub(crate) async fn answer(node: &Arc<Node>, revision: i64) -> Result<PeerHash, String> {
-    if revision == 0 {
+    let hashed = if revision == 0 {
         node.confirm().await.map_err(|error| error.to_string())?;
-    }
-    match hash_kv(node, revision).await {
+        // The kept hash would be that of a compaction at revision 0.
+        hash_by(node, |view| view.hash_kv(0)).await
+    } else {
+        hash_kv(node, revision).await
+    };
+    match hashed {
         Ok((hash, newest)) => Ok(PeerHash {
             cluster_id: node.cluster_id,
             member_id: node.member_id,

@@ -86,8 +86,8 @@ async fn obeys_force(Repairs { config, files, dialer, .. }: &Repairs<'_>) -> Res
         return Ok(false);
     }
     if rejoin::does_majority_run(history, &noted, &heard) {
-        let text = "--force-new-cluster at this replica would stop its voters, and a majority of them runs: remove the \
-                    flag, or stop them first";
+        let text = "--force-new-cluster at this replica would stop its voters, and a majority of them runs: remove \
+                    --force-new-cluster, or stop them first";
         return Err(text.to_owned().into());
     }
     Ok(true)

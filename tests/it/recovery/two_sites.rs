@@ -174,6 +174,20 @@ fn a_replica_stops_and_keeps_its_files_if_the_voter_returns_to_an_old_copy() {
 }
 
 #[test]
+fn a_replica_finds_its_data_equal_after_any_compaction() {
+    let mut cluster = sites(1, 1, &[]);
+    for lines in ["compaction 0;put b 1", "del b;compaction 4"] {
+        lines.split(';').for_each(|line| drop(at(&cluster, 0).ok(line)));
+        for restarted in [1, 0] {
+            let checks = |cluster: &Cluster| cluster.members[1].log().matches("equals that of the voters").count();
+            let before = checks(&cluster);
+            cluster.members[restarted].restart();
+            eventually("a check", || checks(&cluster) > before);
+        }
+    }
+}
+
+#[test]
 fn a_replica_is_not_forced_beside_running_voters() {
     let mut cluster = sites(1, 1, &[]);
     eventually("the note of its peers", || cluster.members[1].data_dir.join("member/peers.json").exists());

@@ -279,15 +279,17 @@ pub fn compare(ours: HashKv, theirs: HashKv) -> Comparison {
 /// voter has then done a linearizable read, and after its answer the replica, which gave it the view `after`. So in one
 /// history, the voter's revisions lie between the two.
 pub fn compare_replica(before: Reached, theirs: HashKv, after: &View) -> Result<Comparison, StoreError> {
-    if !(before.revision..=after.rev()).contains(&theirs.hash_revision)
-        || !(before.compact_revision..=after.compact_rev()).contains(&theirs.compact_revision)
-    {
+    // A compaction at revision 0 removes nothing, and a store may forget it.
+    let [least, voters, most] =
+        [before.compact_revision, theirs.compact_revision, after.compact_rev()].map(|revision| revision.max(0));
+    if !(before.revision..=after.rev()).contains(&theirs.hash_revision) || !(least..=most).contains(&voters) {
         return Ok(Comparison::Different);
     }
-    match after.hash_kv(theirs.hash_revision) {
-        Err(StoreError::Compacted) => Ok(Comparison::Incomparable),
-        ours => Ok(compare(ours?, theirs)),
+    if voters < most {
+        return Ok(Comparison::Incomparable);
     }
+    let is_equal = after.hash_kv(theirs.hash_revision)?.hash == theirs.hash;
+    Ok(if is_equal { Comparison::Equal } else { Comparison::Different })
 }
 
 /// The request that raises the alarm `CORRUPT` for a member.
