@@ -128,7 +128,10 @@ def stay_healthy(cluster, watcher):
     while time.monotonic() < until:
         cluster.work()
         time.sleep(0.2)
-    raised = watcher.values("count by (alertname) (count_over_time(ALERTS[10m]))", "alertname")
+    # Prometheus begins to scrape its targets one after the other, so members are missing for its first second.
+    missing = f'count_over_time(ALERTS{{alertname="MemberMissing"}}[{HEALTHY_SECONDS - 2}s])'
+    others = 'count_over_time(ALERTS{alertname!="MemberMissing"}[10m])'
+    raised = watcher.values(f"count by (alertname) ({missing} or {others})", "alertname")
     if wrong := raised.keys() - OF_THE_MACHINE:
         raise Failed(f"a healthy cluster raises {', '.join(sorted(wrong))}:\n{watcher.alerts()}")
     print(f"healthy: no alert in {HEALTHY_SECONDS} s" + (f", but {set(raised)}: a busy machine" if raised else ""),
