@@ -66,8 +66,8 @@ pub(crate) async fn until_cut_off(node: &Node, election: Duration) {
 /// Compares a replica's data with the voters' whenever a majority of them has connected anew. Voters that have returned
 /// to old copies meanwhile use their terms again, so the logs can seem to match.
 pub(crate) async fn check_returns(node: Arc<Node>, transport: Transport, election: Duration, give_up: Fatal) {
-    // An empty replica gets all of its data from the voters.
-    let mut checked_at = (node.revision() <= 1).then(|| Instant::now() + election);
+    // A replica without a log gets all of its data from the voters. After a crash, its store alone may look empty.
+    let mut checked_at = (node.status().last_index == 0).then(|| Instant::now() + election);
     while !node.is_stopping() {
         let membership = node.membership();
         let voters = Vec::from_iter(membership.voters());
