@@ -3,7 +3,7 @@
 //! ```text
 //! versions      publishes the member's attributes, and checks the releases of other members
 //! cluster_version  decides on the cluster version, and refuses peers that are too old for it
-//! replica       keeps the role of a replica known
+//! replica       keeps the role of a replica known, and checks its data
 //! quota         watches the store's size, and disarms the alarm NOSPACE
 //! compactor     compacts by time or by revision
 //! defrag        defragments the store by itself

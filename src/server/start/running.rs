@@ -96,7 +96,7 @@ pub(super) struct Running {
     pub settings: Arc<Settings>,
     threads: MemberThreads,
     files: Files,
-    /// Restarts for a new store, or else stops.
+    /// Stops a replica whose data differs, and keeps it from starting again.
     stop_diverged: threads::Fatal,
     pub restart: Option<mend::Restart>,
     _helper: Arc<dyn Helper>,
