@@ -1,4 +1,4 @@
-# docs/operating/helm.md explains these values. Where Bitnami's etcd chart has the same value, it has the same name.
+# docs/operating/helm.md has the procedures. Where Bitnami's etcd chart has the same value, it has the same name.
 
 global:
   imageRegistry: "" # replaces image.registry
@@ -16,6 +16,7 @@ preUpgradeJob:
 
 # Members without a vote, which serve all requests at the service FULLNAME-read. Their pods are FULLNAME-read-0 and so
 # on, in the members' domain. They have the members' other values, but restore and adopt nothing.
+# With replicas, the headless service lists all pods of the release.
 readReplicas:
   replicaCount: "" # none. To end them, set 0 first: the job then removes them from the cluster. Their claims stay
   # Each of these replaces the members' value. Of the members' affinity, only the nodeAffinity applies.
@@ -46,6 +47,11 @@ autoCompactionMode: periodic
 autoCompactionRetention: 1h # "0" keeps all history
 autoDefrag: true
 
+# A secret has a certificate for both server and client authentication, its key, and the CA. With DOMAIN for
+# FULLNAME-headless.NAMESPACE.svc.cluster.local, the certificates need these names:
+#   peer:   *.DOMAIN
+#   client: those that clients use, and each pod's, from FULLNAME-0.DOMAIN on. With replicas, also FULLNAME-read,
+#           and those from FULLNAME-read-0.DOMAIN on
 auth:
   peer:
     secureTransport: true # cannot change after the installation
@@ -59,13 +65,15 @@ auth:
     caFilename: ca.crt
   client:
     secureTransport: false # needs a secret or an issuer
-    enableAuthentication: false # clients need a certificate of the same CA
+    enableAuthentication: false # clients need a certificate of the same CA. A pod's own is in /etc/lockstep/client
     existingSecret: "" # without the wildcard of the peers' certificate, which opens the peer port
     issuerRef: {}
     extraDnsNames: [] # for the issuer's certificate
     certFilename: tls.crt
     certKeyFilename: tls.key
     caFilename: ca.crt # "": the chart's jobs trust the CAs of the image
+  # To change the password, run `lockstepctl user passwd root`, then update the value or secret, which the jobs read.
+  # To turn authentication off, upgrade with create: false, then run `lockstepctl auth disable`.
   rbac:
     create: false # creates the user root, and enables authentication
     rootPassword: "" # up to 72 bytes; without a secret, the chart generates one. An existing root keeps its own
@@ -78,7 +86,7 @@ archive:
   instanceCredentials: false
   interval: 500ms
   retention: 168h
-  recipients: [] # public keys of age
+  recipients: [] # public keys of age, for which the archive is encrypted
   identitySecret: "" # has the private key, for the drill and for startFromArchive. The server does not get it
   identitySecretKey: identity
   drill:
@@ -88,12 +96,14 @@ archive:
     resources:
       requests: {cpu: 100m, memory: 256Mi}
 
-# Members without data restore archive.url, unless another one serves clients.
+# Members without data restore archive.url, unless a member with data answers within 40 s. Nothing may write to the
+# archive meanwhile. If this stays on, pods that lose their volumes while the others are down form a second cluster.
 startFromArchive:
   enabled: false
-  extraArgs: [] # of `lockstepctl archive restore`, such as --to-revision=8
+  extraArgs: [] # of `lockstepctl archive restore`, such as --to-revision=8, or --timeline=1 if there are several
 
 # If all members are without data, the last one restores a snapshot of etcd or Lockstep, and the others join it.
+# If this stays on, the loss of all volumes brings the snapshot back.
 startFromSnapshot:
   enabled: false
   existingClaim: "" # all pods mount it, so on several nodes it must be ReadOnlyMany or ReadWriteMany
@@ -115,6 +125,7 @@ metrics:
     onlyOwn: false # true leaves out the rules that cover all clusters of a Prometheus, if another release has them
     additionalLabels: {}
 
+# The metrics port stays open.
 networkPolicy:
   enabled: false
   allowExternal: false # false: clients need the label FULLNAME-client=true, in this namespace
