@@ -313,6 +313,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("archive", "archive status"),
     ("archive", "archive verify"),
     ("archive-drill", "archive drill"),
+    ("colours", "put colour red"),
     ("archive-restore", "--to-revision"),
     ("app-keys", "put /app/size"),
     ("undo", "history /app/size"),
