@@ -166,7 +166,7 @@ fmt: ## format the code
 	$(CARGO) fmt --all
 	$(CARGO) fmt $(MODEL)
 
-docs: ## write the generated pages of docs/reference: commands, flags, metrics, knobs, checkers, deliberate bugs
+docs: ## write the generated pages of docs/reference: commands, flags, metrics, knobs, faults, operations, checkers, deliberate bugs
 	LOCKSTEP_UPDATE_DOCS=1 $(CARGO) test $(WORKSPACE) --test tidy --test it page_is_current
 
 bench: programs ## compare with etcd 3.7.5 on this disk, about 40 minutes (ARGS=--quick: one; ARGS="--only put,100,1")

@@ -700,18 +700,24 @@ fn the_bank_keeps_its_sum_and_the_checker_finds_a_wrong_one() {
 #[test]
 fn the_reference_has_every_fault_and_workload() {
     let page = include_str!("../../docs/internals/simulator-reference.md");
-    let faults = page.split("\n## Faults\n").nth(1).expect("a section").split("\n## ").next().expect("its text");
-    let lines: Vec<String> = faults
-        .lines()
-        .filter_map(|row| Some(row.strip_prefix("| `")?.split('`').next()?.replace("\\|", "|")))
-        .collect();
+    let kinds = || lockstep_sim::fault::KINDS.iter().chain(lockstep_sim::fault::WRITTEN);
+    // An example is a span of code in the text, or the first column of a block.
+    let mut lines: Vec<&str> = Vec::new();
+    for part in include_str!("../../docs/reference/faults.md").split("```") {
+        match part.strip_prefix("text\n") {
+            Some(block) => lines.extend(block.lines().filter_map(|line| line.split("  ").next())),
+            None => lines.extend(part.split('`').skip(1).step_by(2)),
+        }
+    }
+    lines.retain(|line| line.split_once(' ').is_some_and(|(name, _)| kinds().any(|kind| kind.name == name)));
     for line in &lines {
         if let Err(error) = lockstep_sim::scenario::parse_fault(line, 7) {
             panic!("{line}: {error}");
         }
     }
-    for kind in lockstep_sim::fault::KINDS {
-        assert!(lines.iter().any(|line| line.split(' ').next() == Some(kind.name)), "no row shows {}", kind.name);
+    for kind in kinds() {
+        assert!(page.contains(&format!("`{}`", kind.name)), "the page does not name {}", kind.name);
+        assert!(lines.iter().any(|line| line.split(' ').next() == Some(kind.name)), "no line shows {}", kind.name);
     }
     for name in lockstep_sim::knobs::Knobs::plain(3, 20_000).work {
         assert!(page.contains(&format!("`{name}`")), "the page does not name {name}");

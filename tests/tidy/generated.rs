@@ -1,4 +1,4 @@
-//! Keeps the pages of flags, knobs, checkers and deliberate bugs equal to the code that declares these things. With
+//! Keeps the pages of flags, and of the simulator's parts, equal to the code that declares these things. With
 //! `LOCKSTEP_UPDATE_DOCS=1`, as in `make docs`, the test writes the pages.
 
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use lockstep_core::Mutant;
 use lockstep_sim::knobs::Knobs;
 
 use super::root;
-use super::tree::Tree;
+use super::tree::{File, Tree};
 
 /// A page's name in `docs/reference/`, the path of its source, and the function that makes its text from that path.
 type Page = (&'static str, &'static str, fn(&str) -> String);
@@ -15,6 +15,8 @@ type Page = (&'static str, &'static str, fn(&str) -> String);
 const PAGES: &[Page] = &[
     ("flags", "src/server/config/defs.rs", flags),
     ("knobs", "sim/src/knobs.rs", knobs),
+    ("faults", "sim/src/fault/", faults),
+    ("operations", "sim/src/ops/", operations),
     ("checkers", "sim/src/check/", checkers),
     ("bugs", "src/core/mutation/", bugs),
 ];
@@ -34,6 +36,18 @@ the plain value unless it has a line such as `knob fsync_us 20000`. The table sh
 
 A long run of `--profile swarm` draws its knobs, and also which kinds of faults and workloads occur. The profile `calm`
 has no faults and no jitter, and `lite` has few, short faults.
+";
+const FAULTS: &str = "\
+# Faults of the simulator
+
+Each section has the lines and the model of one file in `sim/src/fault/`. The
+[simulator reference](../internals/simulator-reference.md#faults) lists the faults by topic.
+";
+const OPERATIONS: &str = "\
+# Client operations of the simulator
+
+Each section has the operations of one file in `sim/src/ops/`. The
+[simulator reference](../internals/simulator-reference.md#client-operations) has the plain reads and writes.
 ";
 const CHECKERS: &str = "\
 # Checkers of the simulator
@@ -107,6 +121,14 @@ fn knobs(source: &str) -> String {
     page
 }
 
+fn faults(source: &str) -> String {
+    format!("{FAULTS}{}", sections(source, |file| file.text.contains(": Kind =")))
+}
+
+fn operations(source: &str) -> String {
+    format!("{OPERATIONS}{}", sections(source, |file| file.path != "mod.rs"))
+}
+
 fn checkers(source: &str) -> String {
     let folder = Tree::read(&root().join(source));
     // The checker of the runs with an operator does not implement the trait.
@@ -139,6 +161,17 @@ fn bugs(source: &str) -> String {
         page += &format!("\n## {topic}\n\n| name | what is wrong | source |\n| --- | --- | --- |\n{rows}");
     }
     page
+}
+
+/// A section for each chosen file of the folder, with the file's head comment.
+fn sections(source: &str, is_chosen: fn(&File) -> bool) -> String {
+    let folder = Tree::read(&root().join(source));
+    let mut text = String::new();
+    for file in folder.rust().filter(|&file| is_chosen(file)) {
+        let comment = head_comment(&file.text).replace("# Model\n\n", "").replace("\n# ", "\n### ");
+        text += &format!("\n## {}\n\n{comment}\n", file.path.trim_end_matches(".rs"));
+    }
+    text
 }
 
 fn read(path: &str) -> String {

@@ -4,7 +4,7 @@
 //! to data that the process has written but not synced:
 //!
 //! * `kill` keeps all of it, as after SIGKILL, because the page cache outlives the process. Only then do the peers
-//!   notice that their connections have ended;
+//!   notice that their connections have ended. With `go-clients`, some peers miss its last messages;
 //! * `crash` loses all of it;
 //! * `crash-prefix` keeps the first few unsynced changes of each file and of each directory, and loses the later
 //!   ones, like a disk that writes in order;
@@ -16,6 +16,8 @@
 //!
 //! ```text
 //! crash 2 for 500ms
+//! kill 2 for 500ms
+//! crash-prefix 2 for 500ms
 //! crash-torn 2 after 17 for 500ms
 //! ```
 

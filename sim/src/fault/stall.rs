@@ -13,7 +13,8 @@
 //! heartbeats. When the fault ends, the waiting operations complete. A process that starts during the fault boots as
 //! usual, and then hangs like the one before it.
 //!
-//! `slow-disks` stands for shared storage that is overloaded. No other leader would be faster.
+//! `slow-disks` stands for shared storage that is overloaded. No other leader would be faster. A drawn fault adds 1 to
+//! 10 s.
 
 use super::built_in::BuiltIn;
 use super::links::{self, exists, lasting, lasting_or_endless, print_lasting, time_after};

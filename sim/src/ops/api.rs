@@ -34,6 +34,9 @@
 //! * `token 5`, `as root`, `anonymous`: a token, the name in a certificate, or neither. The default is a certificate of
 //!   the client's user.
 //! * `within 20ms`: the client gives up after this time.
+//!
+//! The checkers of plain operations do not track a range that a call deletes. Do not let such a range overlap the keys
+//! of plain operations.
 
 use std::cmp::Ordering;
 use std::fmt;

@@ -1,6 +1,6 @@
 //! Operations on users, roles and permissions, and txns that need more than one right.
 //!
-//! Once users are on, client 1 is the user `root`, and each other client is one of [`USERS`] ([`user`]).
+//! Once users are on, client 1 is the user `root`, and client N is `u0`, `u1` or `u2` (N modulo 3).
 //!
 //! ```text
 //! add-user u0                                creates a user

@@ -5,7 +5,7 @@
 //! ```text
 //! watch 5 hot0                               watches one key, from now on
 //! watch 5 hot to hou from 17                 watches a range; revision 17 may be old, future or compacted
-//! watch 5 hot to \0                          watches this key and all keys behind it
+//! watch 5 hot to \0                          watches this key and all keys after it
 //! watch 5 hot0 prev no-put no-delete notify fragment
 //!                                            sets prev_kv, filters, progress_notify and fragment in the request
 //! watch 5 hot0 slow 50ms                     the client takes 50 ms to read each response on the stream
@@ -15,6 +15,8 @@
 //! cancel 5                                   cancels watcher 5
 //! progress 5                                 requests a progress notification on the stream of watcher 5
 //! ```
+//!
+//! The order of the options is `prev`, `no-put`, `no-delete`, `notify`, `fragment`, `slow` and `beside`.
 
 use std::fmt;
 
