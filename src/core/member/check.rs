@@ -3,6 +3,9 @@
 //! The checks depend only on the request and on the limits that the caller passes, never on the store. So all
 //! members with the same limits give the same answer. The order of the checks is the same as in etcd, because it
 //! decides which error a client receives if a request has several mistakes.
+//!
+//! As in etcd, two overlaps within a txn go unnoticed: a deletion with the range end `\0` overlaps no put, and of the
+//! deletions in nested txns, a nested put is checked only against the earlier ones.
 
 use std::collections::BTreeSet;
 

@@ -19,6 +19,9 @@
 //! The functions here are recursive. The depth of the recursion is the nesting depth of the txn, which every
 //! decoder limits. A txn that is nested too deeply for prost is applied on a separate, larger stack
 //! ([`crate::interop::wal::nested`]).
+//!
+//! Two more details are etcd's. The header of a nested txn is present and empty, and those of the operations have only
+//! a revision. A negative revision means the newest one, but a txn refuses it if it is below the compacted revision.
 
 use std::sync::Arc;
 

@@ -1,4 +1,11 @@
 //! Who waits for which events. Watchers belong to one member, and are not part of the replicated state.
+//!
+//! These surprises are those of etcd 3.4:
+//!
+//! * A stream with a `waitIndex` in the past receives one event and then no more. Its client must ask again with the
+//!   next index.
+//! * A stream for a removed node receives the removal twice.
+//! * `waitIndex` also finds hidden keys.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

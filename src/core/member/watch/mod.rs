@@ -42,6 +42,11 @@
 //!
 //! A stream subscribes while holding the lock for publishing, and then takes a view. It skips the changes up to that
 //! view's revision, and misses none after it.
+//!
+//! # Surprises shared with etcd
+//!
+//! * A watcher that a compaction has canceled keeps its ID until the client cancels it. The header's revision is 0.
+//! * Closing the request side of a stream does not end the stream.
 
 mod catch_up;
 mod cursors;

@@ -11,6 +11,30 @@
 //! policies       the policies that a CA requires
 //! der            the encoding of extensions
 //! ```
+//!
+//! # Chains
+//!
+//! * A certificate in the trusted file is itself accepted. It can sign others only if it has `CA:TRUE`, and
+//!   `keyCertSign` if it lists key usages.
+//! * Version 1 certificates, and leaves with `CA:TRUE`, are accepted. A trusted one of version 1 can sign, too.
+//! * Every certificate in the chain, including the trusted one, must have the purpose `serverAuth` or `clientAuth`, or
+//!   `any`, or no purposes at all.
+//! * A CA's dates, path length, policies and name constraints (DNS names, IP addresses, URIs, e-mail addresses) are
+//!   enforced. No constraint limits the common name, which names the user.
+//!
+//! # Names
+//!
+//! * Only subject alternative names count as host names, in any letter case. `*` matches the first label, even in
+//!   `*.etcd`.
+//! * A member must connect from an address that its certificate covers. The address must be one of the certificate's IP
+//!   addresses, or one of the certificate's DNS names must resolve to the address, or the reverse.
+//! * The server name that a client sends (SNI) is ignored.
+//!
+//! # Algorithms
+//!
+//! * Keys can be RSA with 2,048 to 8,192 bits, ECDSA on P-256, P-384 or P-521, Ed25519, or ML-DSA. The PEM label of a
+//!   key file only has to end in `PRIVATE KEY`.
+//! * SHA-1 and MD5 signatures are refused, except on a trusted certificate itself.
 
 mod constraints;
 pub(super) mod der;
