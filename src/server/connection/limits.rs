@@ -5,6 +5,14 @@
 //! limit is reached, each connection may still use its fair share. So a client that uses much does not lock out
 //! clients that use little. This module does not depend on HTTP/2: the server passes each request to
 //! [`Account::serve`], whatever its protocol.
+//!
+//! # What counts
+//!
+//! * A request counts as open until its client has read the response.
+//! * A response with a single key counts only if its connection has more than 64 open requests.
+//! * A header counts three times its length, because of the buffers that it occupies.
+//! * A watch counts as 400 bytes plus its key. Existing watches continue when the limit is reached.
+//! * Each answered request lowers the count of canceled requests by one.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
