@@ -776,7 +776,7 @@ fn plain(file: &[u8]) -> Vec<u8> {
     file.chunks_exact(512).flat_map(|sector| sector[..508].to_vec()).collect()
 }
 
-/// A segment that this test constructs byte by byte, as `docs/internals/storage.md` describes the format.
+/// A segment that this test constructs byte by byte, as `src/core/wal/format.rs` describes the format.
 struct Handmade {
     bytes: Vec<u8>,
     sequence: u64,

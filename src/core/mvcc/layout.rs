@@ -11,6 +11,9 @@
 //!  +--------+---------------+----------+--------+----------+-----------------+
 //! ```
 //!
+//! The layout is `LSTPSTOR`, the format (u32), the length of redb's file (u64), the first and the end block of 61
+//! extents (u32 each), and a CRC-32. Numbers are little-endian.
+//!
 //! [`StoreFile::share`] migrates a file by writing two sectors: all that the file has becomes extent 0.
 //!
 //! This relies on two details of redb, whose version is fixed. It uses only the first sector of its first page. And it

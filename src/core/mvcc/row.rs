@@ -4,6 +4,20 @@
 //! Only tombstones differ. etcd marks a tombstone with an eighteenth byte in the row key. Here, all row keys have
 //! the same length, and a row is a tombstone if its `KeyValue` has only the field `key`. Values are parsed in
 //! place, without copies.
+//!
+//! ```text
+//!  0               8 9              17
+//!  +---------------+-+---------------+
+//!  |   main, BE    |_|    sub, BE    |      one revision of one key
+//!  +---------------+-+---------------+
+//!
+//!  put        0a len key | 10 create | 18 mod | 20 version | 2a len value | 30 lease
+//!  tombstone  0a len key
+//! ```
+//!
+//! Zero and empty fields are left out. `main` is the revision of the transaction, and `sub` counts the changes within
+//! it. An empty store has revision 1, so the first write gets revision 2. Hashes and snapshots add etcd's eighteenth
+//! byte, `t`, to a tombstone.
 
 use bytes::{Buf, Bytes};
 use lockstep_proto::mvccpb::KeyValue;

@@ -1,5 +1,4 @@
 //! Encodes and decodes segments: the header, the records, and the checksums that chain them.
-//! `docs/internals/storage.md` has diagrams.
 //!
 //! These are pure functions over slices. Decoding does not trust its input.
 //!
@@ -10,6 +9,51 @@
 //! The CRC also covers two numbers that are not in the record: its offset, and the full sequence number of its
 //! segment. So a record is valid only at its original offset, after the same preceding records, and in its original
 //! segment. If the file is recycled for a new segment, the old records in it are invalid.
+//!
+//! # Layout
+//!
+//! Numbers are little-endian. Offsets are logical: in the file, each sector of 512 bytes holds 508 logical bytes,
+//! followed by their CRC-32 (IEEE).
+//!
+//! The header has 128 bytes, in one sector:
+//!
+//! ```text
+//!  0  "LSTPWAL\0"                    56  boot epoch                    the state where this segment begins,
+//!  8  u32 format version             64  term                          so that older segments can be released
+//! 12  u32 chain at the end of the    72  vote
+//!         segment before (0: none)   80  commit
+//! 16  sequence                       88  snapshot index
+//! 24  member id                      96  snapshot term
+//! 32  cluster id                    104  zeros
+//! 40  index of the next new entry   124  u32 crc of bytes 0..124, started from the chain at 12
+//! 48  end of the segment before
+//! ```
+//!
+//! A record is a multiple of 8 bytes:
+//!
+//! ```text
+//!  0          4      5             8                8+length            end-4     end
+//!  +----------+------+-------------+----------------+-------------------+---------+
+//!  | length   | kind | sequence    | payload        | zeros             | crc     |
+//!  | u32      | u8   | low 24 bits |                | to a multiple of 8| u32     |
+//!  +----------+------+-------------+----------------+-------------------+---------+
+//! ```
+//!
+//! `crc` is the CRC-32 (IEEE) over the sequence (u64), the offset of the record (u64), and the record up to the CRC. It
+//! starts from the four bytes before the record, which are the CRC of the previous record or of the header. A length
+//! above 64 MiB is corruption.
+//!
+//! | kind | payload |
+//! | --- | --- |
+//! | 1 entry | `raftpb.Entry`; if the log already has this index, the record replaces that entry and all later ones |
+//! | 2 hard state | term, vote, commit (u64 each) |
+//! | 3 epoch | boot epoch (u64) |
+//! | 4 snapshot | index, term (u64 each): the log continues after that index |
+//! | 5 mark | its own offset (u64), the CRC of the previous record (u32), 4 zero bytes |
+//! | 6 next | sequence (u64) of the next segment |
+//!
+//! A *mark* states that everything before its offset was durable. It repeats the previous CRC so that it can be
+//! verified on its own. A *next* record is written only after the name of the next segment is durable.
 
 use lockstep_proto::raftpb::HardState;
 

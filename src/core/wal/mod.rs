@@ -1,8 +1,7 @@
 //! The write-ahead log: makes raft's entries and hard state durable before a member acknowledges them.
 //!
-//! The log is a sequence of segments, which are files of records. `docs/internals/storage.md` describes their
-//! format, and the module `format` encodes and decodes it. One thread appends and syncs with [`Wal`], and any
-//! thread can read old entries with a [`Reader`].
+//! The log is a sequence of segments, which are files of records. The module `format` describes, encodes and decodes
+//! them. One thread appends and syncs with [`Wal`], and any thread can read old entries with a [`Reader`].
 //!
 //! The log does not enforce Raft's rules. It does not retry either: after the first failed write or fsync, it
 //! refuses all further writes, and the member must be restarted. The reason is that a failed fsync may lose pages,

@@ -9,6 +9,9 @@
 //! sector while it is being rewritten, so they rely on the CRCs of the records instead.
 //!
 //! Offsets are logical: they do not count the checksums. Only errors contain offsets in the file.
+//!
+//! An append rewrites the sector in which it begins. A write that begins a page of 4 KiB pads the page with zeros, so
+//! that the kernel need not read it first.
 
 use std::io;
 use std::sync::Arc;

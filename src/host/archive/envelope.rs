@@ -3,6 +3,8 @@
 //! The *payload* is the compressed body, encrypted or not. The *label* has the CRC-32C of the header, that of the
 //! payload, and the header. It comes first, where both programs skip it: in a skippable frame of zstd, or in a stanza
 //! of age. So members and `archive verify` need no private key.
+//!
+//! The checksums are little-endian. The frame's magic number is `0x184D2A5C`, and the stanza's name is `lockstep`.
 
 use std::io::Read;
 

@@ -10,6 +10,30 @@
 //!
 //! A log object is named after its first index alone. So two writers that continue from the same end compete for one
 //! name, and the log of a timeline is a single chain.
+//!
+//! # Bodies and headers
+//!
+//! A body has at most about 8 MiB before compression; readers refuse more than 80 MiB. The body of a log object
+//! contains:
+//!
+//! 1. the number of *moments*, and for each its index, revision and time in milliseconds since 1970, all as varints;
+//! 2. the entries, each as a `raftpb.Entry` preceded by its length as a varint.
+//!
+//! Each object has a header in JSON:
+//!
+//! * `format`: 1. A reader refuses any other format, and ignores unknown fields.
+//! * `kind`: `timeline`, `log`, `gap`, `part` or `snapshot`; or `clock`, which has no further field.
+//! * `first`, `previous` of a log object: its first index, and the hash of the witness before it. A gap has `first`
+//!   only.
+//! * `attempt`, `number`, `parts`, `bytes` of parts and snapshots: a random ID of the upload; which part; how many
+//!   parts and bytes.
+//! * `writer_term`, `keys_id` of log objects, snapshots and parts, since 0.4.0: the writer's term as leader; a hash of
+//!   its recipients, or 0.
+//! * `end.timeline`: `number`, a random `id`, and `cluster_id`.
+//! * `end.since`, `end.index`, `end.term`, `end.moment`: the log has no gap from `since` to `index`; its last term and
+//!   moment.
+//! * `end.witness`: `index` of the newest entry with a request, and `hash`: the first 8 bytes of the SHA-256 of its
+//!   term (8 bytes, big-endian) and data.
 
 use bytes::{Buf, Bytes};
 use lockstep_proto::raftpb::{Entry, EntryType};

@@ -1,5 +1,5 @@
 //! The archive: snapshots and the committed log in a [`Bucket`](crate::ports::bucket::Bucket), from which any moment
-//! can be restored. `docs/internals/archive.md` has the format, and the reasons why writers cannot damage it.
+//! can be restored. `docs/internals/archive.md` has an overview, and the reasons why writers cannot damage it.
 //!
 //! ```text
 //! archiver   decides what a member does for the log, and what it reports
