@@ -1,7 +1,12 @@
 """Compares the public API of `lockstep` and `lockstep_sim` with api.tsv. `make api` runs it.
 
 Standard input has the messages of `cargo check --workspace --all-targets --message-format json`, or those of clippy.
-docs/internals/testing.md explains the list and the rules.
+docs/internals/testing.md has the rules for changes and releases.
+
+A row has a path, its first release (`since`), its signature, and its shape: what a literal, a complete `match` or an
+`impl` must spell out. Shapes go back only to 0.4.0. Signatures are compared only by the names in their types. Trait
+implementations, bounds, `async`, `unsafe`, the types of constants and aliases, and types without a public path are not
+compared.
 """
 
 import argparse
