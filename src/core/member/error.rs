@@ -3,8 +3,6 @@
 //! Clients identify an error by its exact text, and decide by its code whether to retry. So neither may change. To
 //! add an error, only a line in the table below is needed. This file does not depend on a gRPC library: a [`Code`]
 //! is the number that gRPC sends.
-//!
-//! As in etcd, `too many requests` and `not enough started members` have the gRPC code `Unknown`.
 
 /// gRPC's status codes, by their numbers on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

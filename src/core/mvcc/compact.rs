@@ -8,6 +8,10 @@
 //! The store records the compaction revision, so a compaction that a crash has interrupted is repeated after the
 //! restart. It begins again with the first key, because the key index is rebuilt from all rows that are still
 //! stored.
+//!
+//! The records are `scheduledCompactRev`, and after the last deletion `finishedCompactRev`. A compaction keeps the
+//! newest version of each key, unless it is a tombstone. A tombstone exactly at the compacted revision stays, so that a
+//! watch from that revision sees the deletion.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -14,7 +14,8 @@
 //! The layout is `LSTPSTOR`, the format (u32), the length of redb's file (u64), the first and the end block of 61
 //! extents (u32 each), and a CRC-32. Numbers are little-endian.
 //!
-//! [`StoreFile::share`] migrates a file by writing two sectors: all that the file has becomes extent 0.
+//! [`StoreFile::share`] migrates a file by writing two sectors: all that the file has becomes extent 0. redb's
+//! header is copied to the second sector and synced, and then the layout overwrites the first sector.
 //!
 //! This relies on two details of redb, whose version is fixed. It uses only the first sector of its first page. And it
 //! writes a page before it reads it, so space that it has given up and takes again need not be filled with zeros.

@@ -5,6 +5,9 @@
 //! of age. So members and `archive verify` need no private key.
 //!
 //! The checksums are little-endian. The frame's magic number is `0x184D2A5C`, and the stanza's name is `lockstep`.
+//!
+//! Compression is a large part of what the archive costs a leader. zstd's negative levels are cheaper, but they have no
+//! entropy coding, so they do not shrink values such as random letters at all.
 
 use std::io::Read;
 

@@ -3,6 +3,19 @@
 //! Keys and JSON are the same as in etcd: the bucket `members` maps an id in hexadecimal to a member,
 //! `members_removed` records removed members, and `cluster` contains the cluster version, see [`version`]. Only applied
 //! log entries change the membership.
+//!
+//! # The steps of a change
+//!
+//! 1. The member that receives the request assigns the ID. It checks that the quorum survives the change, and that a
+//!    learner has caught up (`src/core/member/membership/reconfigure.rs`). The server only reports which peers are
+//!    connected, and since when (`src/server/cluster/reconfigure.rs`).
+//! 2. The change waits until all earlier changes are applied and the leader has committed an entry in its term. Then it
+//!    is proposed (`src/core/member/raft/changes.rs`).
+//! 3. Apply checks the rules that must give the same result on every member: the member exists and was not removed, its
+//!    URLs are acceptable, the limit on learners holds, and a voter remains. A refusal is
+//!    only a reply to the client; for raft, the entry is like any other.
+//! 4. Once the change is applied, raft and the transport learn of it (`src/core/member/raft/changes.rs`,
+//!    `src/server/cluster/peer_handler.rs`).
 
 pub mod border;
 pub mod generation;

@@ -20,6 +20,10 @@
 //! * **The addition could fail after the removal.** `precheck.rs` comes before each irreversible step.
 //! * **A crash could interrupt the procedure.** The next step always follows from the current membership. The learner's
 //!   ID is a hash of its URLs and a counter, by which the sponsor recognises that it is to be promoted.
+//!
+//! A removed member stays out, unless its `--rejoin-incarnation` has changed since it last served. Its sponsor must
+//! have the same history and list that ID as removed, which proves that the cluster has all writes in the member's
+//! files.
 
 use serde::{Deserialize, Serialize};
 

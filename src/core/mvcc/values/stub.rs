@@ -9,8 +9,7 @@
 //!
 //! Numbers are little-endian. No row begins with a zero, which is not a tag of protobuf.
 //!
-//! `checksum` is the CRC-32 of the stored bytes, and `row_hash` the CRC-32C of the row. Dictionary 0 means that the row
-//! is not compressed, and 1 that it is compressed without a dictionary.
+//! Dictionary 0 means that the row is not compressed, and 1 that it is compressed without a dictionary.
 
 use std::ops::Range;
 
