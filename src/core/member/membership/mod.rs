@@ -12,8 +12,8 @@
 //! 2. The change waits until all earlier changes are applied and the leader has committed an entry in its term. Then it
 //!    is proposed (`src/core/member/raft/changes.rs`).
 //! 3. Apply checks the rules that must give the same result on every member: the member exists and was not removed, its
-//!    URLs are acceptable, the limit on learners holds, and a voter remains. A refusal is
-//!    only a reply to the client; for raft, the entry is like any other.
+//!    URLs are acceptable, the limit on learners holds, and a voter remains. A refusal is only a reply to the client;
+//!    for raft, the entry is like any other.
 //! 4. Once the change is applied, raft and the transport learn of it (`src/core/member/raft/changes.rs`,
 //!    `src/server/cluster/peer_handler.rs`).
 
