@@ -46,14 +46,14 @@ impl Registries {
     pub(super) fn replies(&self, replies: impl IntoIterator<Item = Reply>) {
         let mut sorted = Sorted::default();
         for reply in replies {
-            sorted.push(Registry::of_id(reply.id), reply);
+            // This member also applies the requests of other members. Their replies must wake no thread here.
+            let number = Registry::of_id(reply.id);
+            if self.all.get(number).is_some_and(|registry| registry.has_issued(reply.id)) {
+                sorted.push(number, reply);
+            }
         }
         for (registry, replies) in sorted.drain() {
-            // This member also applies requests of other members, which need no answer here. The id of such a
-            // request may contain the number of a registry that does not exist in this process.
-            if let Some(registry) = self.all.get(registry) {
-                registry.answer(Answers::Replies(replies));
-            }
+            self.all[registry].answer(Answers::Replies(replies));
         }
     }
 

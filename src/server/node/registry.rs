@@ -142,6 +142,12 @@ impl Registry {
         ids::request_id(self.first_id, self.number, self.next.fetch_add(1, Ordering::Relaxed))
     }
 
+    /// Whether [`Registry::next_id`] has returned this id, which has this registry's number.
+    pub(super) fn has_issued(&self, id: u64) -> bool {
+        let count = id.wrapping_sub(ids::request_id(self.first_id, self.number, 0)) / ids::LANES as u64;
+        count < self.next.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn number(&self) -> usize {
         self.number as usize
     }
