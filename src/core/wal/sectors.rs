@@ -141,10 +141,16 @@ impl Sectors {
         let (mut sector, mut from, mut data) = (first, head, data);
         loop {
             let (now, later) = data.split_at(data.len().min(DATA - from));
-            plain[from..from + now.len()].copy_from_slice(now);
-            plain[from + now.len()..].fill(0);
-            raw.extend_from_slice(&plain);
-            raw.extend_from_slice(&crc32fast::hash(&plain).to_le_bytes());
+            // Only the first and the last sector need a copy in `plain`.
+            let whole = if from == 0 && !later.is_empty() {
+                now
+            } else {
+                plain[from..from + now.len()].copy_from_slice(now);
+                plain[from + now.len()..].fill(0);
+                &plain
+            };
+            raw.extend_from_slice(whole);
+            raw.extend_from_slice(&crc32fast::hash(whole).to_le_bytes());
             if later.is_empty() {
                 break;
             }
