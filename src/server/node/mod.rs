@@ -13,7 +13,7 @@
 //! doubts        what can make the times of revisions wrong
 //! registries    the registries of all threads
 //! registry      matches responses of the member to waiting requests
-//! batch         the requests of a registry that go to consensus together
+//! batch         the requests or answers of a registry that change threads together
 //! published     the newest view, and the reads that wait for a later one
 //! watching      delivers published changes to watch streams
 //! leases        renews leases, and revokes expired ones
@@ -508,8 +508,11 @@ impl Node {
 
 /// Functions that the member's threads call.
 impl Node {
+    /// Watchers get the changes with the replies of the same step, or at [`Registries::wake`].
     pub(crate) fn publish(&self, view: Arc<View>, changes: Arc<[Change]>) {
-        for Confirmed { reads, led, .. } in self.views.publish(&view, &changes) {
+        let (ready, deliveries) = self.views.publish(&view, &changes);
+        deliveries.for_each(|delivery| self.registries.deliver_later(delivery));
+        for Confirmed { reads, led, .. } in ready {
             self.registries.give_view(reads, Granted { view: view.clone(), led });
         }
     }

@@ -9,6 +9,7 @@ use lockstep_core::member::raft::ReadRequest;
 
 use super::registry::{Answers, Granted, MAX_REGISTRIES, Registry};
 use super::threads::{Mailbox, RealClock};
+use super::watching::Delivery;
 use crate::pool::workers::Workers;
 
 pub(crate) struct Registries {
@@ -21,8 +22,8 @@ impl Registries {
     pub(crate) fn open(workers: &Workers, mailbox: &Mailbox, clock: RealClock, first_id: u64) -> Registries {
         let mut registries = vec![Registry::outside(mailbox.clone(), clock, first_id)];
         for handle in workers.handles().iter().take(MAX_REGISTRIES - 1) {
-            let (registry, inbox) = Registry::of_worker(registries.len(), mailbox.clone(), clock, first_id);
-            handle.spawn(registry.clone().run(inbox));
+            let registry = Registry::of_worker(registries.len(), mailbox.clone(), clock, first_id);
+            handle.spawn(registry.clone().run());
             registries.push(registry);
         }
         Registries { all: registries }
@@ -65,6 +66,15 @@ impl Registries {
         for (registry, ids) in sorted.drain() {
             self.all[registry].answer(Answers::Reads { ids, granted: granted.clone() });
         }
+    }
+
+    pub(super) fn deliver_later(&self, changes: Delivery) {
+        self.all[changes.registry()].deliver_later(changes);
+    }
+
+    /// Wakes the threads whose changes have not left with an answer.
+    pub(super) fn wake(&self) {
+        self.all.iter().for_each(|registry| registry.wake());
     }
 
     /// Ends the requests whose time has passed. One periodic check is cheaper than a timer for each request.

@@ -6,6 +6,9 @@
 //! [`Registry::run`] runs after the tasks that have submitted requests, and sends all these requests in one message.
 //! The member sends its answers in batches too, and [`Registry::run`] gives them to the waiting tasks. All these
 //! tasks run on one thread, so other threads do not contend for the registry's locks.
+//!
+//! The changes for a thread's watchers take the same way. So the events and the replies of a step wake the thread once,
+//! and a connection sends both with one write.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -21,10 +24,11 @@ use lockstep_core::member::raft::{Input, Proposal, ReadRequest, withdrawal};
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::{Clock, Instant};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use super::batch::Batch;
 use super::threads::{Mailbox, RealClock};
+use super::watching::Delivery;
 
 /// The number of a registry is the lane of its request ids.
 pub(crate) const MAX_REGISTRIES: usize = ids::LANES;
@@ -47,9 +51,9 @@ pub(crate) struct Registry {
     submitted: Batch<Input>,
     mailbox: Mailbox,
     clock: RealClock,
-    /// Sends answers to the task [`Registry::run`]. `None` in the registry that [`Registry::outside`] creates. It
+    /// The answers for the task [`Registry::run`]. `None` in the registry that [`Registry::outside`] creates. It
     /// has no such task, so the member's threads pass the answers to the waiting requests themselves.
-    answers: Option<mpsc::UnboundedSender<Answers>>,
+    answers: Option<Batch<Answers>>,
 }
 
 type Waiting<T> = Mutex<HashMap<u64, Entry<T>, BuildHasherDefault<IdHasher>>>;
@@ -63,6 +67,7 @@ struct Entry<T> {
 pub(crate) enum Answers {
     Replies(Vec<Reply>),
     Reads { ids: Vec<u64>, granted: Granted },
+    Changes(Delivery),
 }
 
 /// The answer to a linearizable read.
@@ -75,9 +80,6 @@ pub(crate) struct Granted {
     pub led: Option<u64>,
 }
 
-/// The receiving end of the channel for a registry's answers. The caller must pass it to [`Registry::run`].
-pub(crate) struct Inbox(mpsc::UnboundedReceiver<Answers>);
-
 impl Registry {
     /// Creates the registry that is shared by all threads without a registry of their own.
     pub(crate) fn outside(mailbox: Mailbox, clock: RealClock, first_id: u64) -> Arc<Registry> {
@@ -85,15 +87,9 @@ impl Registry {
     }
 
     /// Creates the registry of a thread that serves clients. The numbers of these registries start at 1.
-    pub(crate) fn of_worker(
-        number: usize,
-        mailbox: Mailbox,
-        clock: RealClock,
-        first_id: u64,
-    ) -> (Arc<Registry>, Inbox) {
+    pub(crate) fn of_worker(number: usize, mailbox: Mailbox, clock: RealClock, first_id: u64) -> Arc<Registry> {
         assert!((1..MAX_REGISTRIES).contains(&number), "a registry's number fits its bits");
-        let (answers, inbox) = mpsc::unbounded_channel();
-        (Arc::new(Registry::new(number as u64, mailbox, clock, first_id, Some(answers))), Inbox(inbox))
+        Arc::new(Registry::new(number as u64, mailbox, clock, first_id, Some(Batch::new())))
     }
 
     fn new(
@@ -101,7 +97,7 @@ impl Registry {
         mailbox: Mailbox,
         clock: RealClock,
         first_id: u64,
-        answers: Option<mpsc::UnboundedSender<Answers>>,
+        answers: Option<Batch<Answers>>,
     ) -> Registry {
         Registry {
             number,
@@ -123,16 +119,14 @@ impl Registry {
 
     /// Makes this the registry of the calling thread, and passes on requests and answers until the runtime shuts
     /// down.
-    pub(crate) async fn run(self: Arc<Registry>, mut inbox: Inbox) {
+    pub(crate) async fn run(self: Arc<Registry>) {
+        let answers = self.answers.as_ref().expect("the registry is that of a worker");
         HERE.set(Some(self.clone()));
         loop {
             tokio::select! {
                 biased;
                 inputs = self.submitted.take() => self.mailbox.step(inputs),
-                answers = inbox.0.recv() => match answers {
-                    Some(answers) => self.complete(answers),
-                    None => return,
-                },
+                batch = answers.take() => batch.into_iter().for_each(|answers| self.complete(answers)),
             }
         }
     }
@@ -198,9 +192,18 @@ impl Registry {
     /// Passes answers to the requests that wait for them. Called by the member's threads.
     pub(crate) fn answer(&self, answers: Answers) {
         match &self.answers {
-            Some(worker) => drop(worker.send(answers)),
+            Some(worker) => worker.push(answers),
             None => self.complete(answers),
         }
+    }
+
+    /// Queues changes for the watchers of a worker. They wait for the next answer, or for [`Registry::wake`].
+    pub(super) fn deliver_later(&self, changes: Delivery) {
+        self.answers.as_ref().expect("only workers have watchers").push_later(Answers::Changes(changes));
+    }
+
+    pub(super) fn wake(&self) {
+        self.answers.iter().for_each(Batch::wake);
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -257,6 +260,7 @@ impl Registry {
                     }
                 }
             }
+            Answers::Changes(delivery) => delivery.arrive(),
             Answers::Reads { ids, granted } => {
                 let mut waiting = self.reads.lock();
                 for id in ids {

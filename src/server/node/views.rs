@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::attachments::Attachments;
 use super::doubts::Doubts;
 use super::published::Published;
-use super::watching::Watching;
+use super::watching::{Delivery, Watching};
 
 pub(crate) struct Views {
     published: Published<View>,
@@ -88,8 +88,12 @@ impl Views {
         self.published.confirmed(now, reads)
     }
 
-    /// Makes `view` the newest one, and returns the reads that have waited for it.
-    pub(super) fn publish(&self, view: &Arc<View>, changes: &Arc<[Change]>) -> impl Iterator<Item = Confirmed> {
+    /// Makes `view` the newest one, and returns the reads that have waited for it and the changes for watchers.
+    pub(super) fn publish(
+        &self,
+        view: &Arc<View>,
+        changes: &Arc<[Change]>,
+    ) -> (impl Iterator<Item = Confirmed>, impl Iterator<Item = Delivery>) {
         self.moments.lock().record(Moment {
             index: view.applied_index(),
             revision: view.rev(),
@@ -107,10 +111,7 @@ impl Views {
                 false => self.watching.iter().filter(|watching| watching.is_subscribed()).collect(),
             }
         });
-        for watching in subscribed {
-            watching.publish(view.clone(), changes.clone());
-        }
-        ready
+        (ready, subscribed.into_iter().filter_map(|watching| watching.address(view, changes)))
     }
 
     /// Ends all watch streams and waiting reads.

@@ -51,6 +51,8 @@ const BACKLOG: usize = 10_000;
 
 /// The watch streams of one thread.
 pub struct Watching {
+    /// The number of the thread's [`Registry`].
+    number: usize,
     state: Mutex<State>,
     is_subscribed: AtomicBool,
     published: mpsc::UnboundedSender<Published>,
@@ -107,6 +109,9 @@ struct Published {
     changes: Arc<[Change]>,
 }
 
+/// Changes on their way to the thread of a [`Watching`].
+pub(crate) struct Delivery(Arc<Watching>, Published);
+
 /// The receiving end of the channel for published changes. The caller must pass it to [`Watching::run`].
 pub struct Inbox(mpsc::UnboundedReceiver<Published>);
 
@@ -138,6 +143,7 @@ impl Watching {
             pending_events: 0,
         };
         let watching = Watching {
+            number,
             state: Mutex::new(state),
             is_subscribed: AtomicBool::new(false),
             published,
@@ -283,14 +289,14 @@ impl Watching {
         self.is_subscribed.load(Ordering::Relaxed)
     }
 
-    /// Sends published changes to the thread of this [`Watching`]. Called by the apply thread.
-    pub(crate) fn publish(&self, view: Arc<View>, changes: Arc<[Change]>) {
+    /// Addresses published changes to this [`Watching`], unless its backlog is too long. Called by the apply thread.
+    pub(super) fn address(self: &Arc<Watching>, view: &Arc<View>, changes: &Arc<[Change]>) -> Option<Delivery> {
         if self.backlog.load(Ordering::Relaxed) > BACKLOG {
             self.has_missed.store(true, Ordering::Relaxed);
-            return;
+            return None;
         }
         self.backlog.fetch_add(changes.len(), Ordering::Relaxed);
-        let _ = self.published.send(Published { view, changes });
+        Some(Delivery(self.clone(), Published { view: view.clone(), changes: changes.clone() }))
     }
 
     fn take_published(&self, published: Published) {
@@ -342,6 +348,17 @@ impl Watching {
                 outbox.end(EtcdError::NoLeader);
             }
         }
+    }
+}
+
+impl Delivery {
+    pub(super) fn registry(&self) -> usize {
+        self.0.number
+    }
+
+    /// Passes the changes to [`Watching::run`]. On the thread of that task, this needs no system call.
+    pub(super) fn arrive(self) {
+        let _ = self.0.published.send(self.1);
     }
 }
 

@@ -54,6 +54,18 @@ fn a_batch_wakes_its_task() {
 }
 
 #[test]
+fn a_batch_wakes_its_task_for_items_that_have_waited() {
+    check(|| {
+        let batch = Batch::new();
+        let send = |message| {
+            batch.push_later(message);
+            batch.wake();
+        };
+        with_senders(send, || expect_all(|| block_on(batch.take())));
+    });
+}
+
+#[test]
 fn a_queue_wakes_its_thread_for_a_message_and_for_those_before_it() {
     check(|| {
         let (sender, receiver) = queue();

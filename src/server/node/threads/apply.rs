@@ -63,6 +63,7 @@ impl ApplyThread {
 
     pub(super) fn run(mut self, inbox: Receiver<ToApply>, first: Vec<Output>) {
         first.into_iter().for_each(|output| self.wires.deliver(output));
+        self.wires.node.registries.wake();
         let mut timer = CommitTimer::new(self.pace.commit.as_millis() as u64);
         let mut compact_at = None;
         let mut waiting = Vec::new();
@@ -119,6 +120,7 @@ impl ApplyThread {
             }
             self.wires.deliver(output);
         }
+        self.wires.node.registries.wake();
         has_published
     }
 
