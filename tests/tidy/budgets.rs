@@ -5,7 +5,7 @@ use super::tree::{File, Tree};
 /// The name of each part, its budget, and the paths of its pages without `docs/` and `.md`.
 #[rustfmt::skip]
 const PARTS: &[(&str, usize, &[&str])] = &[
-    ("start", 9_700, &[
+    ("start", 8_200, &[
         "README", "operating/install", "operating/clusters", "operating/members", "operating/containers",
         "operating/helm", "operating/migrate-from-etcd", "operating/managers", "operating/two-sites",
     ]),
@@ -13,21 +13,21 @@ const PARTS: &[(&str, usize, &[&str])] = &[
         "operating/tls", "operating/users", "operating/tenants", "operating/monitoring", "operating/maintenance",
         "operating/proxies", "operating/v2-api",
     ]),
-    ("recover", 6_100, &[
+    ("recover", 5_200, &[
         "operating/recovery", "operating/backup-restore", "operating/buckets", "operating/repair",
         "operating/troubleshooting",
     ]),
-    ("research", 7_800, &["laboratory", "internals/simulator", "measurements"]),
-    ("contribute", 13_700, &[
+    ("research", 7_900, &["laboratory", "internals/simulator", "measurements"]),
+    ("contribute", 12_500, &[
         "CONTRIBUTING", "internals/testing", "internals/building", "internals/architecture", "internals/request-paths",
         "internals/decisions", "internals/fault-model", "internals/promises", "internals/consensus",
         "internals/failover", "internals/repair", "internals/storage", "internals/archive",
     ]),
-    ("look up", 20_300, &[
+    ("look up", 16_500, &[
         "reference/configuration", "reference/limits", "reference/compatibility", "reference/client-differences",
         "reference/v2-commands", "reference/telemetry", "operating/alerts", "internals/simulator-reference", "SECURITY",
     ]),
-    ("changelog", 6_200, &["CHANGELOG"]),
+    ("changelog", 4_800, &["CHANGELOG"]),
 ];
 
 /// Reports the parts that exceed their budgets, and the written pages in `docs/` that belong to no part.
