@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use lockstep_core::member::apply::Reply;
@@ -14,7 +15,11 @@ use crate::pool::workers::Workers;
 
 pub(crate) struct Registries {
     all: Vec<Arc<Registry>>,
+    /// A bit for each registry that has got changes since [`Registries::wake`]. Only the apply thread uses it.
+    delivered: AtomicU64,
 }
+
+const _: () = assert!(MAX_REGISTRIES <= u64::BITS as usize);
 
 impl Registries {
     /// Creates a registry for each of the first `MAX_REGISTRIES - 1` of the threads that serve clients, and one
@@ -26,7 +31,7 @@ impl Registries {
             handle.spawn(registry.clone().run());
             registries.push(registry);
         }
-        Registries { all: registries }
+        Registries { all: registries, delivered: AtomicU64::new(0) }
     }
 
     pub(super) async fn answered(&self) {
@@ -69,12 +74,14 @@ impl Registries {
     }
 
     pub(super) fn deliver_later(&self, changes: Delivery) {
+        self.delivered.fetch_or(1 << changes.registry(), Ordering::Relaxed);
         self.all[changes.registry()].deliver_later(changes);
     }
 
     /// Wakes the threads whose changes have not left with an answer.
     pub(super) fn wake(&self) {
-        self.all.iter().for_each(|registry| registry.wake());
+        let delivered = self.delivered.swap(0, Ordering::Relaxed);
+        (0..self.all.len()).filter(|number| delivered & 1 << number != 0).for_each(|number| self.all[number].wake());
     }
 
     /// Ends the requests whose time has passed. One periodic check is cheaper than a timer for each request.
