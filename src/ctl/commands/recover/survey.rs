@@ -216,7 +216,7 @@ impl Answers<'_> {
         for page in self.survivors(cluster_id).filter(|page| page.has_leader) {
             if page.version > 0 || !page.is_learner() || matches!(reads(&page.url), Ok((200, _))) {
                 let advice = match page.members.len() {
-                    1 => "it is a cluster of its own, to which `member add` adds members",
+                    1 => "it is a cluster of its own, to which `member add --learner` adds members",
                     _ => "for a dead member, use `member replace`. If members have died in the last seconds, try again",
                 };
                 return Err(refused(format!("{} has a leader, so the quorum is not lost; {advice}", page.name())));
