@@ -622,7 +622,8 @@ impl Machines {
     /// Runs a command, and compares its output with the page. A read-only command is repeated until the output is
     /// as shown. A command is repeated too if it was refused because members have not been connected for long
     /// enough. The clients of the v2 API then say that a member has no leader. So is one that is refused because a
-    /// member has not noticed yet that its leader was stopped.
+    /// member has not noticed yet that its leader was stopped. So is one that has found no connection: unlike systemd,
+    /// `systemctl` here does not wait until a member is ready, and a first start has many fsyncs.
     fn step(&self, step: &Step, machine: &str) -> Result<(), String> {
         let looks = [" get ", "endpoint ", "member list", "import --check", "archive status", "snapshot save"]
             .iter()
@@ -637,7 +638,8 @@ impl Machines {
                 return Ok(Ok(()));
             }
             let refusals = ["etcdserver: unhealthy cluster", " has no leader", " has a leader", "therefore still runs"];
-            let again = looks || refusals.iter().any(|refusal| said.contains(refusal));
+            let unsent = ["latest balancer error", "waiting for connections to become ready"];
+            let again = looks || refusals.iter().chain(&unsent).any(|text| said.contains(text));
             let log = tail(&read_log(&self.dir.path().join(machine).join("lockstepd.log")), 5);
             let why = format!("{what}\nsaid:\n{said}\nas compared: {got:#?}\nexpected: {expected:#?}\n{log}");
             if again { Err(why) } else { Ok(Err(why)) }
