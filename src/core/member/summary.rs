@@ -26,6 +26,7 @@ impl fmt::Display for Summary {
         };
         writeln!(f, "New revision: {}, {raised}.", self.revision)?;
         let stop = if self.stops_old_members { "they stop when they reach this cluster" } else { "stop them" };
-        write!(f, "Old members: {stop}. Move their data aside. Those not listed above return with `member add`.")
+        let add = "`member add --learner`, a start, and `member promote`";
+        write!(f, "Old members: {stop}. Move their data aside. Those not listed above return one at a time: {add}.")
     }
 }

@@ -144,7 +144,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         }
         None => from_survivor(&settings, &survey, archived.as_ref().map_or(0, |one| one.known.moment.revision))?,
     };
-    emit(b"Move the old data directories of the other members aside, and add each with `member add --learner`.\n");
+    emit(b"Move the old data directories of the other members aside. Add each as a learner, and promote it.\n");
     snapshot::show_summary(&summary);
     Ok(())
 }
