@@ -185,7 +185,7 @@ bench-replicas: programs ## what replicas save and cost the voters, and a site's
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench replicas $(ARGS)
 
-bench-sweep: programs ## compare latency and CPU at equal rates, with a plot, about four minutes (ARGS="--fsync 0")
+bench-sweep: programs ## compare latency and CPU at equal rates, with a plot, about seven minutes (ARGS="--fsync 0")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench sweep $(ARGS)
 

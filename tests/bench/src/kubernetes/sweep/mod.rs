@@ -129,6 +129,8 @@ fn sweep(plan: &Plan, fsync_ms: u64) -> Sweep {
 
 fn turn(plan: &Plan, side: &Side, fsync_ms: u64, rate: usize) -> Result<Point, String> {
     let mut cluster = Cluster::start(&side.program, &[fsync_ms; MEMBERS], &plan.dir, QUOTA)?;
+    // The deletion of the last turn's files stalls the disk seconds later, which would be this turn's p99.9.
+    usage::await_calm_disk(cluster.dir())?;
     let point = on_this_thread(measure(plan, &cluster, rate));
     let point = cluster.check().and(point);
     cluster.kill_all();
