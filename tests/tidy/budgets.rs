@@ -17,7 +17,7 @@ const PARTS: &[(&str, usize, &[&str])] = &[
         "operating/recovery", "operating/backup-restore", "operating/buckets", "operating/repair",
         "operating/troubleshooting",
     ]),
-    ("research", 7_900, &["laboratory", "internals/simulator", "measurements"]),
+    ("research", 5_200, &["laboratory", "internals/simulator", "measurements"]),
     ("contribute", 12_500, &[
         "CONTRIBUTING", "internals/testing", "internals/building", "internals/architecture", "internals/request-paths",
         "internals/decisions", "internals/fault-model", "internals/promises", "internals/consensus",

@@ -14,6 +14,8 @@
 //! * `make bench ARGS="--slow-leader --leader"`: a slow disk on the leader alone, for which Lockstep does not wait
 //! * `make bench ARGS=--users`: Lockstep with and without authentication
 //! * `make bench-kubernetes ARGS="--only nodes-1,nodes-3"`: the most nodes that a store carries with a p99 below 100 ms
+//! * `make bench-kubernetes ARGS="--only churn-3 --seconds 1800"`: memory and disk space over time
+//! * `tests/bench/kine` says how to compare with kine
 //! * `make bench-neighbours`: also with three members. `ARGS="--only costs"` shows what tenants and the audit log cost
 //! * `make bench-streams`: watches, leases and long ranges
 //! * `make bench-ops`: snapshots and defragmentation. Lockstep's can take longer than etcd's, but does not block
@@ -22,7 +24,7 @@
 //! * `make bench-archive ARGS="--only week"`: a restore by time from a bucket with 1.2 million objects
 //!
 //! To draw the README's chart, run `make bench-kubernetes` with `--only quiet-3,costs-3 --go-client` and
-//! `--plot docs/beside-etcd.svg`.
+//! `--keys 100000 --seconds 15 --plot docs/beside-etcd.svg`.
 //!
 //! A single member of etcd 3.5.1 answers puts **before** its fsync, so its puts cannot be compared.
 
