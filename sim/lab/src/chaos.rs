@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Instant;
 
-use lockstep_sim::program::Seeds;
+use lockstep_sim::program::{Artifacts, Seeds};
 use lockstep_sim::random::{Purpose, Random};
 use lockstep_sim::scenario::Scenario;
 
@@ -55,7 +55,7 @@ pub(crate) fn run(args: &Args, seeds: Seeds) -> Result<bool, String> {
             users: args.setup.users || seed & 2 != 0,
             ..args.setup.clone()
         };
-        let mut options = [(setup.tls, " --tls"), (setup.users, " --users")]
+        let mut options = [(setup.tls, " --tls"), (setup.users, " --users"), (args.replica, " --replica")]
             .map(|(is_on, flag)| if is_on { flag } else { "" })
             .concat();
         if !setup.flags.is_empty() {
@@ -63,12 +63,15 @@ pub(crate) fn run(args: &Args, seeds: Seeds) -> Result<bool, String> {
         }
         let is_lockstepd = |server: &PathBuf| server.ends_with("lockstepd");
         let can_repair = setup.servers.iter().all(is_lockstepd) && (setup.tls || !setup.users);
-        let text = format!("# lockstep-sim real --seeds {seed}{options}\n{}", draw(seed, can_repair));
+        let text = format!("# lockstep-sim real --seeds {seed}{options}\n{}", draw(seed, can_repair, args.replica));
         let played = play::play(&Scenario::parse(&text)?.with_knobs(&args.knobs)?, &setup, false)?;
         let (run, word) = (&played.run, played.run.report.verdict.word());
         if let Some(folder) = args.save.as_ref().filter(|_| word != "ok") {
             played.save(&folder.join(format!("seed-{seed}")))?;
         }
+        let export = args.artifacts.export.as_ref().map(|folder| folder.join(format!("seed-{seed}")));
+        let artifacts = Artifacts { pictures: None, export };
+        artifacts.prepare().and_then(|()| artifacts.write("run", run))?;
         clear_bar();
         args.report(Some(seed), run, |out| {
             let (faults, operations) = (run.report.faults.values().sum::<u64>(), run.report.acknowledged);
@@ -92,19 +95,27 @@ pub(crate) fn run(args: &Args, seeds: Seeds) -> Result<bool, String> {
     Ok(failed == 0 && unknown * 100 <= verdicts.len())
 }
 
-fn draw(seed: u64, can_repair: bool) -> String {
+fn draw(seed: u64, can_repair: bool, has_replica: bool) -> String {
     let random = &mut Random::new(seed, Purpose::Process);
     let members = *random.pick(&[3, 3, 5]);
-    let mut text = format!("members {members}\nuntil {UNTIL_MS}ms\nknob draw_seed {seed}\nknob spares 1\n");
+    let (last, spares) = (members + u64::from(has_replica), 1 + u64::from(has_replica));
+    let mut text = format!("members {members}\nuntil {UNTIL_MS}ms\nknob draw_seed {seed}\nknob spares {spares}\n");
     text += "knob heartbeat_ms 50\nknob election_ms 500\nknob request_timeout_ms 1000\n";
     text += "knob early_election 1\nknob propose_again 1\nknob relay 1\n";
     text += "load kubernetes every 40ms failover\n";
     for workload in WORKLOADS.iter().filter(|_| random.permille(500)) {
         text += &format!("load {workload} every 80ms\n");
     }
+    if has_replica {
+        text += &format!("0s replica {last} by leader\n");
+        for workload in ["kubernetes", "shared", "watch", "lease"] {
+            text += &format!("load {workload} every 80ms at {last}\n");
+        }
+        text += "load shared every 80ms\n";
+    }
     let mut at_ms = 1_000;
     while at_ms < UNTIL_MS {
-        let member = if random.permille(500) { "leader".to_owned() } else { random.between(1, members).to_string() };
+        let member = if random.permille(500) { "leader".to_owned() } else { random.between(1, last).to_string() };
         let fault = match random.below(12) {
             0 => "move-leader follower".to_owned(),
             1 => format!("defragment {member}"),
@@ -114,10 +125,10 @@ fn draw(seed: u64, can_repair: bool) -> String {
         at_ms += random.between(100, 4_000);
     }
     if random.permille(400) {
-        let (spare, gone) = (members + 1, random.between(1, members));
+        let (spare, gone) = (last + 1, random.between(1, members));
         text += &format!("3s learner {spare} by leader\n9s promote {spare} by leader\n14s remove {gone} by leader\n");
     } else if can_repair && random.permille(700) {
-        let damage = random.pick(&DAMAGES).replace('$', &random.between(1, members).to_string());
+        let damage = random.pick(&DAMAGES).replace('$', &random.between(1, last).to_string());
         text = text.replace("knob relay 1\n", "knob relay 1\nknob auto_repair 1\nknob auto_rejoin 1\n");
         text += &format!("{}s {damage} for 1s\n", random.between(2, 10));
     }

@@ -57,8 +57,11 @@ struct Args {
     #[arg(long = "knob", value_name = "NAME=NUMBER", value_delimiter = ',', value_parser = parse_knob)]
     knobs: Vec<(String, u64)>,
     /// Draw a scenario from each of these seeds, some with TLS and users
-    #[arg(long, value_name = "A..B", value_parser = parse_seeds, conflicts_with_all = ["pictures", "export"])]
+    #[arg(long, value_name = "A..B", value_parser = parse_seeds, conflicts_with = "pictures")]
     seeds: Option<Seeds>,
+    /// With --seeds: add a replica, which gets its share of clients and faults
+    #[arg(long, conflicts_with_all = ["file", "gallery"])]
+    replica: bool,
     /// Start no new seed after this much time
     #[arg(long, value_name = "TIME", value_parser = parse_budget, conflicts_with_all = ["file", "gallery"])]
     budget: Option<Duration>,

@@ -117,7 +117,10 @@ fn each_fault_of_a_process_stops_its_answers() {
 
 #[test]
 fn drawn_scenarios_pass() {
-    Bench::new("").check(&[lockstepd()], "--seeds 3..4 --save failures", 0, "2 passed");
+    let bench = Bench::new("");
+    bench.check(&[lockstepd()], "--seeds 3 --save failures", 0, "1 passed");
+    bench.check(&[lockstepd()], "--seeds 4 --replica --export out --save failures", 0, "1 passed");
+    assert!(std::fs::read_to_string(bench.0.path().join("out/seed-4/porcupine.jsonl")).unwrap().contains("writes"));
 }
 
 #[test]
