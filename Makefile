@@ -114,23 +114,8 @@ all-tests: sim-for-tests
 	$(call build_tests,$(WORKSPACE)) >$(TESTS)
 	$(call build_tests,$(MODEL)) >>$(TESTS)
 
-soak: export LOCKSTEP_SMALL_SEGMENTS = 0
-soak: export CARGO_PROFILE_DEV_DEBUG_ASSERTIONS = true
-soak: ## all that is long or random, for some hours: all cases, fresh seeds, all mutants, h2spec, etcd's suite, Kubernetes
-	$(MAKE) lint api sim-build
-	LOCKSTEP_SOAK=1 LOCKSTEP_INSTRUMENTED_SIM="$(SIM)" $(MAKE) test-all ARGS=--time-limit=3600
-	for features in '' server ctl; do $(CARGO) clippy --no-default-features --features "$$features" -- -D warnings || exit; done
-	first=$$(date +%s) && $(MAKE) chaos SEEDS=$$first..$$((first + 19999)) ARGS="--vary 500 --all-marks"
-	$(MAKE) mutants lab
-	first=$$(date +%s) && $(LAB)/lockstep-sim real --seeds $$first..$$((first + 999)) --budget 60m \
-		--server $(LAB)/lockstepd --save target/real-failures
-	.ci/oracles h2spec
-	$(CARGO) build --workspace --bin lockstepd
-	python3 tests/h2spec/run.py --server $(BUILT)/debug/lockstepd
-	$(MAKE) test-power ARGS="--seed $$(date +%s)"
-	$(MAKE) test-power ARGS=--unsafe-no-fsync
-	$(MAKE) conformance ARGS="--proxies --kill-members"
-	$(MAKE) conformance-full conformance-kubernetes skips
+soak: ## all that is long or random, for some hours; the same command resumes it (ARGS="chaos real": these steps)
+	MAKE="$(MAKE)" CARGO="$(CARGO)" tests/soak $(ARGS)
 
 skips: ## count what has been skipped since the last run of tests began, by reason
 	@echo "skipped, by reason ($(LOCKSTEP_SKIPS) names the tests):"
