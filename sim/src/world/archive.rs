@@ -97,11 +97,12 @@ impl Archives {
         let (Some(view), Some(status), Some(log)) = (member.view(), member.status(), member.log_reader()) else {
             return;
         };
+        let history = member.membership().map(|membership| membership.history()).unwrap_or_default();
         let (archiving, leads) = (self.archiving(id), (status.leader == id).then_some(status.term));
         let facts = Facts { now, unix_ms, leads, view: &view, moments: &archiving.moments };
         // The cluster becomes quiet before the end of the run.
         let Orders { jobs, heartbeat, state, vouched, pause_ms } =
-            archiving.service.step(&facts, status.leader != 0 && !site.clients_rest());
+            archiving.service.step(&facts, history, status.leader != 0 && !site.clients_rest());
         let keep = archiving.service.keep(now, || u64::MAX);
         let leads = leads.filter(|term| *term == view.term());
         archiving.term = leads.map(|term| (term, archiving.term == Some((term, true))));

@@ -171,10 +171,10 @@ impl Archiving {
         loop {
             let (status, view, unix_ms) = (node.status(), node.newest(Clearance::MEMBER), time::unix_ms());
             let leads = (status.leader == node.member_id).then_some(status.term);
-            let moments = node.views.moments();
+            let (history, moments) = (node.membership().history(), node.views.moments());
             let facts = Facts { now: node.now(), unix_ms, leads, view: &view, moments: &moments };
             let may_propose = status.leader != 0 && !node.is_stopping();
-            let Orders { jobs, heartbeat, mut state, vouched, pause_ms } = service.step(&facts, may_propose);
+            let Orders { jobs, heartbeat, mut state, vouched, pause_ms } = service.step(&facts, history, may_propose);
             drop((moments, view));
             if let Some(keep) = service.keep(node.now(), || free_bytes(&log.path).unwrap_or(u64::MAX)) {
                 log.stage.send_later(keep);

@@ -176,6 +176,38 @@ fn the_archive_is_used_as_far_as_it_restores_and_old_members_stop() {
     cluster.members[1..].iter_mut().for_each(|old| old.spawn());
     for old in &mut cluster.members[1..] {
         assert!(old.wait_end().success() && old.log().contains("permanently removed"));
+        assert!(old.data_dir.join("member/left-out").exists(), "together, they could form a quorum again");
+    }
+}
+
+#[test]
+fn a_survivor_that_has_missed_a_restore_is_not_compared_with_the_archive() {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &["--archive-interval=50ms"]).expect("lockstepd is built");
+    let (root, ctl) = (cluster.dir().to_owned(), at(&cluster, 0));
+    let url = format!("file://{}/archive", root.display());
+    cluster.members.iter_mut().for_each(|member| member.add_flags(&["--archive-url", &url]));
+    cluster.start_all();
+    ctl.ok("snapshot save good.db");
+    (0..20).for_each(|_| cluster.set(2, "a", "bad"));
+    eventually("the archive", || ctl.attempt(&format!("archive drill {url}")));
+    cluster.members.iter_mut().for_each(|member| member.kill());
+    for (at, member) in cluster.members[..2].iter_mut().enumerate() {
+        let mut flags = member.args_mut().clone();
+        flags.retain(|flag| flag.starts_with("--name") || flag.starts_with("--initial-") && !flag.contains("-state"));
+        ctl.ok(&format!("snapshot restore good.db --data-dir new{at} {}", flags.join(" ")));
+        member.add_flags(&[&format!("--data-dir={}/new{at}", root.display())]);
+        member.spawn();
+    }
+    eventually("a write", || ctl.attempt("put b 1"));
+    eventually("the archive", || ctl.attempt(&format!("archive drill {url} --timeline 2")));
+    cluster.members[..2].iter_mut().for_each(|member| member.kill());
+    for (survivor, says) in [(2, "has another history than m2"), (0, "has the newest log")] {
+        cluster.members[survivor].spawn();
+        wait_for_no_leader(&cluster, survivor);
+        let ended = at(&cluster, survivor).run(&format!("cluster recover --dry-run --archive-url {url}"));
+        let said = ended.stdout + &ended.stderr;
+        assert!(said.contains(says) && (ended.code == Some(0)) == (survivor == 0), "{said}");
+        cluster.members[survivor].kill();
     }
 }
 

@@ -34,6 +34,7 @@ use super::read_back::Reading;
 use super::survey::Survey;
 use super::turns::Turns;
 use super::upkeep::Upkeep;
+use crate::member::membership::history::History;
 use crate::member::moments::{Moment, Moments};
 use crate::ports::bucket::Error;
 use crate::ports::clock::Instant;
@@ -46,6 +47,8 @@ const RETRY_MS: u64 = 500;
 pub struct Archiver {
     settings: Settings,
     random: ChaCha8Rng,
+    /// For the headers of objects.
+    pub(super) history: Option<History>,
     /// The term that this member leads, once it has applied an entry of that term.
     term: Option<u64>,
     /// The timeline with this member's history, as it was last seen.
@@ -90,6 +93,7 @@ impl Archiver {
         Archiver {
             settings,
             random: ChaCha8Rng::seed_from_u64(seed),
+            history: None,
             term: None,
             known: None,
             unlisted: None,
@@ -133,7 +137,7 @@ impl Archiver {
         let background = self.background_work(facts).map(|(task, work)| (Some(task), work));
         let log = self.log.is_free(facts.now).then(|| self.log_work(facts)).flatten().map(|work| (None, work));
         self.log.is_busy |= log.is_some();
-        let member = Member { term, applied, keys_id: self.upkeep.checks.keys_id };
+        let member = Member { term, applied, keys_id: self.upkeep.checks.keys_id, history: self.history };
         log.into_iter().chain(background).map(|(task, work)| Job { member, task, work }).collect()
     }
 

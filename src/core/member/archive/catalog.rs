@@ -2,8 +2,9 @@
 //!
 //! Only names and a few headers are read, so this needs no private key, and does not notice damage inside of the log.
 
-use super::format::{self, End, Header, Snapshot, Timeline};
+use super::format::{self, End, Header, Snapshot, Timeline, Writer};
 use super::times::{self, Located};
+use crate::member::membership::history::History;
 use crate::member::moments::Moment;
 use crate::ports::bucket::{Bucket, Error, Listed};
 use crate::tunable::Tunable;
@@ -244,6 +245,14 @@ pub fn tail(bucket: &dyn Bucket, timeline: u64, hint: Option<u64>) -> Result<Tai
     let last = last_name(bucket, timeline, snapshots.last().map_or(0, |newest| newest.log_from), hint)?;
     let end = end_at(bucket, timeline, last, &snapshots)?;
     Ok(Tail { end, last_name: last.unwrap_or(end.index + 1), snapshots })
+}
+
+/// The history of the cluster that wrote a timeline's newest object. Releases before 0.5.0 do not tell.
+pub fn history(bucket: &dyn Bucket, timeline: u64, hint: Option<u64>) -> Result<Option<History>, Error> {
+    let Tail { end, last_name, snapshots } = tail(bucket, timeline, hint)?;
+    let log = (last_name <= end.index).then(|| format::log_name(timeline, last_name));
+    let name = log.or_else(|| Some(snapshots.last()?.name(timeline)));
+    name.map_or(Ok(None), |name| Ok(Writer::of(&bucket.header(&name)?).history))
 }
 
 /// Lists all objects in `folder` after the name `after`.

@@ -29,6 +29,7 @@
 //!   parts and bytes.
 //! * `writer_term`, `keys_id` of log objects, snapshots and parts, since 0.4.0: the writer's term as leader; a hash of
 //!   its recipients, or 0.
+//! * `history` of the same objects, since 0.5.0: `origin`, `seal` and `recovery` of the writer's history, once known.
 //! * `end.timeline`: `number`, a random `id`, and `cluster_id`.
 //! * `end.since`, `end.index`, `end.term`, `end.moment`: the log has no gap from `since` to `index`; its last term and
 //!   moment.
@@ -42,6 +43,7 @@ use prost::encoding::{decode_varint, encode_varint};
 use serde::{Deserialize, Serialize};
 
 use crate::interop::sha256::Sha256;
+use crate::member::membership::history::History;
 use crate::member::moments::Moment;
 use crate::ports::bucket::Error;
 
@@ -119,6 +121,8 @@ pub(super) struct Writer {
     pub writer_term: Option<u64>,
     /// A hash of the keys for which the object is encrypted; 0 without encryption.
     pub keys_id: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<History>,
 }
 
 /// The first moment of a log object is earlier than the moment before it.

@@ -13,6 +13,7 @@ use super::replay::Base;
 use super::survey::Survey;
 use super::upload::{Upload, create_own};
 use super::{retention, times};
+use crate::member::membership::history::History;
 use crate::member::moments::Moment;
 use crate::member::snapshot;
 use crate::mvcc::View;
@@ -79,6 +80,7 @@ pub(super) struct Member {
     /// The index and term of the last applied entry.
     pub applied: (u64, u64),
     pub keys_id: u64,
+    pub history: Option<History>,
 }
 
 #[derive(Clone)]
@@ -212,7 +214,7 @@ impl Member {
     }
 
     fn writer(&self) -> Writer {
-        Writer { writer_term: self.term, keys_id: Some(self.keys_id) }
+        Writer { writer_term: self.term, keys_id: Some(self.keys_id), history: self.history }
     }
 
     /// The index up to which the log has committed entries. A member applies entries before they are in its own log,

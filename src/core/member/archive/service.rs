@@ -5,6 +5,7 @@ use lockstep_proto::etcdserverpb::InternalRaftRequest;
 
 use super::{Archiver, Checks, Facts, Job, Settings, State};
 use crate::member::driver::ToLog;
+use crate::member::membership::history::History;
 use crate::member::moments::Moment;
 use crate::ports::clock::Instant;
 
@@ -45,7 +46,8 @@ impl Service {
     }
 
     /// `may_propose`: the member has a leader, and is not stopping.
-    pub fn step(&mut self, facts: &Facts<'_>, may_propose: bool) -> Orders {
+    pub fn step(&mut self, facts: &Facts<'_>, history: History, may_propose: bool) -> Orders {
+        self.archiver.history = Some(history).filter(|it| it.is_named());
         Orders {
             jobs: self.archiver.poll(facts),
             heartbeat: may_propose.then(|| self.archiver.heartbeat(facts.now)).flatten(),

@@ -66,8 +66,7 @@ impl Archived {
         for number in catalog::timelines(&bucket).map_err(unusable)? {
             all.extend(intact(Contents::read(&bucket, number), &mut damage)?);
         }
-        let mut ours: Vec<&Contents> =
-            all.iter().filter(|one| hex(one.timeline.cluster_id) == survivor.cluster_id).collect();
+        let mut ours = timelines_of(&bucket, &all, survivor)?;
         ours.sort_by_key(|one| one.newest.unix_ms);
         let Some(newest) = ours.last() else {
             let cause = damage.last().map(|error| format!(" that can be read: {error}")).unwrap_or_default();
@@ -168,6 +167,27 @@ impl Archived {
     fn timeline(&self, of: Position) -> &Contents {
         self.all.iter().find(|one| one.timeline.number == of.timeline).expect("a position is in a timeline")
     }
+}
+
+/// The timelines of the survivor's history. A restore usually keeps the cluster ID, but the entries of two histories
+/// cannot be compared. Fails if the survivor has missed a restore or a recovery.
+fn timelines_of<'a>(bucket: &Archive, all: &'a [Contents], survivor: &Page) -> Result<Vec<&'a Contents>, Failure> {
+    let (mut ours, mut later) = (Vec::new(), None);
+    for one in all.iter().filter(|one| hex(one.timeline.cluster_id) == survivor.cluster_id) {
+        let history = intact(catalog::history(bucket, one.timeline.number, Some(one.newest.index)), &mut Vec::new())?;
+        let is_foreign = history.flatten().zip(survivor.history()).is_some_and(|(theirs, own)| theirs.differs(own));
+        later = is_foreign.then_some(one);
+        ours.extend((!is_foreign).then_some(one));
+    }
+    let Some(Contents { timeline, newest, .. }) = later else { return Ok(ours) };
+    Err(unusable(format!(
+        "timeline {} of the archive, up to revision {}, of {}, has another history than {}, which has probably missed \
+         a restore or a recovery. To keep the archive's writes, use `archive restore --timeline {0}`",
+        timeline.number,
+        newest.revision,
+        time::show(newest.unix_ms),
+        survivor.name()
+    )))
 }
 
 /// Fails if a later cluster goes on from a state of this timeline. A second recovery would lack that cluster's writes.
