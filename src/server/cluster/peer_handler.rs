@@ -256,12 +256,14 @@ impl peer::Handler for PeerHandler {
 
     fn answered(&self, peer: u64, theirs: Option<&Claim>) -> Option<Claim> {
         let own = self.guard.answered(peer, theirs);
-        if theirs.is_some_and(|theirs| theirs.peer == Known::Removed && theirs.history.succeeds(own.history))
-            && let Some(node) = self.node.get()
-        {
-            node.lifecycle.set_left_out();
+        if theirs.is_some_and(|theirs| theirs.peer == Known::Removed && theirs.history.succeeds(own.history)) {
+            self.replaced();
         }
         Some(own)
+    }
+
+    fn replaced(&self) {
+        self.node.get().inspect(|node| node.lifecycle.set_left_out());
     }
 
     fn stranger_called(&self, peer: u64, theirs: &Claim) {

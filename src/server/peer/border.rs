@@ -85,6 +85,10 @@ impl Shared {
     /// Fails if a response from the peer's URL must be disregarded.
     pub(super) fn meet_peer<B>(&self, peer: &Remote, response: &Response<B>) -> Result<(), RequestError> {
         if !self.is_of_cluster(response.headers()) {
+            // Any other foreign cluster answers that the IDs differ.
+            if response.status() == StatusCode::GONE && response.headers().contains_key(X_ETCD_CLUSTER_ID) {
+                self.handler.replaced();
+            }
             return Ok(());
         }
         let theirs = claim_in(response.headers());

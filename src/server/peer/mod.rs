@@ -252,6 +252,9 @@ pub trait Handler: Send + Sync + 'static {
     /// A request from another history has been refused.
     #[doc(hidden)]
     fn stranger_called(&self, _peer: u64, _theirs: &Claim) {}
+    /// A cluster that a recovery has made without this member has answered.
+    #[doc(hidden)]
+    fn replaced(&self) {}
     /// Whether `peer` was permanently removed from the cluster.
     fn is_removed(&self, peer: u64) -> bool;
     /// `peer` reports that *this* member was removed from the cluster. As in etcd, the member should then stop. This
