@@ -7,22 +7,24 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use lockstep_core::ETCD_VERSION;
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::jobs::corruption::Landmark;
 use lockstep_core::member::lease::serve::Unable;
 use lockstep_core::member::membership::border::{Claim, Known};
 use lockstep_core::member::membership::{Membership, replica};
 use lockstep_core::member::raft::Input;
 use lockstep_core::mvcc::read::Revision;
 use lockstep_core::ports::network::{Links, Network};
-use lockstep_core::wal::MAX_DATA_BYTES;
+use lockstep_core::wal::{self, MAX_DATA_BYTES};
 use lockstep_proto::raftpb;
 
 use super::guard::GuardDriver;
 use super::reconfigure::Reconfigure;
 use crate::jobs::corruption;
-use crate::node::Node;
 use crate::node::snapshots::Snapshots;
 use crate::node::threads::Mailbox;
+use crate::node::{Clearance, Node};
 use crate::peer::{self, LeaseAnswer, LeaseQuestion, PromoteAnswer};
+use crate::pool::blocking::run_blocking;
 use crate::telemetry::{Who, audit};
 
 /// Handles the transport's callbacks. `set_node` and `set_reconfigure` add the parts that are created after the
@@ -30,6 +32,7 @@ use crate::telemetry::{Who, audit};
 pub(crate) struct PeerHandler {
     mailbox: Mailbox,
     node: std::sync::OnceLock<Arc<Node>>,
+    log: wal::Reader,
     /// Weak, because it has the transport, which has this handler.
     reconfigure: std::sync::OnceLock<Weak<Reconfigure>>,
     pub guard: Arc<GuardDriver>,
@@ -40,9 +43,14 @@ pub(crate) struct PeerHandler {
 const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl PeerHandler {
-    pub(crate) fn new(mailbox: Mailbox, snapshots: Arc<Snapshots>, guard: Arc<GuardDriver>) -> PeerHandler {
+    pub(crate) fn new(
+        mailbox: Mailbox,
+        log: wal::Reader,
+        snapshots: Arc<Snapshots>,
+        guard: Arc<GuardDriver>,
+    ) -> PeerHandler {
         let (node, reconfigure) = (std::sync::OnceLock::new(), std::sync::OnceLock::new());
-        PeerHandler { mailbox, node, reconfigure, guard, snapshots }
+        PeerHandler { mailbox, node, log, reconfigure, guard, snapshots }
     }
 
     pub(crate) fn set_node(&self, node: Arc<Node>) {
@@ -121,6 +129,7 @@ impl peer::Handler for PeerHandler {
     }
 
     fn disconnected(&self, peer: u64) {
+        self.node.get().inspect(|node| node.upkeep.note_break(node.status().commit));
         self.mailbox.consensus(Input::Disconnected(peer));
     }
 
@@ -247,6 +256,14 @@ impl peer::Handler for PeerHandler {
                 Some(node) => corruption::answer(node, revision).await,
                 None => Err("this member has not started yet".to_owned()),
             }
+        })
+    }
+
+    fn contradicts(&self, landmarks: Vec<Landmark>) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Some(node) = self.node.get() else { return false };
+            let (log, applied) = (self.log.clone(), node.newest(Clearance::MEMBER).applied_index());
+            run_blocking(move || landmarks.iter().any(|it| it.is_contradicted_by(&log, applied))).await.unwrap_or(false)
         })
     }
 

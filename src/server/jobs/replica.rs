@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockstep_core::member::jobs::corruption::{Comparison, Reached, compare_replica};
+use lockstep_core::member::jobs::corruption::{Comparison, Landmark, Reached, compare_replica};
 use lockstep_core::member::leaderless::STREAM_ELECTIONS;
 use lockstep_core::member::membership::{Member, replica};
+use lockstep_core::wal;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -65,9 +66,16 @@ pub(crate) async fn until_cut_off(node: &Node, election: Duration) {
 
 /// Compares a replica's data with the voters' whenever a majority of them has connected anew. Voters that have returned
 /// to old copies meanwhile use their terms again, so the logs can seem to match.
-pub(crate) async fn check_returns(node: Arc<Node>, transport: Transport, election: Duration, give_up: Fatal) {
+pub(crate) async fn check_returns(
+    node: Arc<Node>,
+    transport: Transport,
+    log: wal::Reader,
+    election: Duration,
+    give_up: Fatal,
+) {
     // A replica without a log gets all of its data from the voters. After a crash, its store alone may look empty.
     let mut checked_at = (node.status().last_index == 0).then(|| Instant::now() + election);
+    node.upkeep.note_break(node.status().commit);
     while !node.is_stopping() {
         let membership = node.membership();
         let voters = Vec::from_iter(membership.voters());
@@ -78,8 +86,10 @@ pub(crate) async fn check_returns(node: Arc<Node>, transport: Transport, electio
         let applies =
             replica::is_replica(&membership, node.member_id) && replica::unaware(&membership).next().is_none();
         if is_due && applies && node.confirm().await.is_ok() {
-            let asked_at = Instant::now();
-            match compare_with_majority(&node, &voters).await {
+            let (asked_at, log, commits) = (Instant::now(), log.clone(), node.upkeep.commits_at_breaks());
+            let finding = move || Vec::from_iter(commits.into_iter().filter_map(|it| Landmark::before(&log, it)));
+            let landmarks = run_blocking(finding).await.unwrap_or_default();
+            match compare_with_majority(&node, &voters, &landmarks).await {
                 Comparison::Equal => {
                     info!(took = ?asked_at.elapsed(), "the data of this replica equals that of the voters");
                     checked_at = Some(asked_at);
@@ -93,10 +103,10 @@ pub(crate) async fn check_returns(node: Arc<Node>, transport: Transport, electio
     }
 }
 
-async fn compare_with_majority(node: &Arc<Node>, voters: &[&Member]) -> Comparison {
+async fn compare_with_majority(node: &Arc<Node>, voters: &[&Member], landmarks: &[Landmark]) -> Comparison {
     let mut results = Vec::new();
     for voter in voters {
-        let result = compare_with(node, voter).await.unwrap_or_else(|error| {
+        let result = compare_with(node, voter, landmarks).await.unwrap_or_else(|error| {
             warn!("remote-peer-id" = %format_args!("{:x}", voter.id), error, "failed to check hash KV");
             Comparison::Incomparable
         });
@@ -108,9 +118,11 @@ async fn compare_with_majority(node: &Arc<Node>, voters: &[&Member]) -> Comparis
     Comparison::Incomparable
 }
 
-async fn compare_with(node: &Arc<Node>, voter: &Member) -> Result<Comparison, String> {
+async fn compare_with(node: &Arc<Node>, voter: &Member, landmarks: &[Landmark]) -> Result<Comparison, String> {
     let before = Reached::by(&node.newest(Clearance::MEMBER));
-    let theirs = hashed(node.peers().hash_kv(voter, 0, HASH_LIMIT).await.map_err(|error| error.to_string())?).kv;
+    let answer =
+        node.peers().hash_for_replica(voter, landmarks, HASH_LIMIT).await.map_err(|error| error.to_string())?;
+    let Some(theirs) = answer.map(|hash| hashed(hash).kv) else { return Ok(Comparison::Different) };
     node.confirm().await.map_err(|error| error.to_string())?;
     let after = node.newest(Clearance::MEMBER);
     let compared = run_blocking(move || compare_replica(before, theirs, &after)).await;

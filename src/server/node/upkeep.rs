@@ -1,5 +1,6 @@
 //! What the jobs `upkeep`, `scrub` and `log_scrub` have last seen, and how a page has them look again.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,12 +16,17 @@ use tokio::time::timeout;
 
 use super::Node;
 
+/// So many fit into one question for a hash.
+const BREAKS: usize = 32;
+
 pub(crate) struct Upkeep {
     names: Arc<Names>,
     seen: Mutex<Seen>,
     pub looks: Rounds,
     pub log_passes: Rounds,
     pub store_passes: Rounds,
+    /// The last commit indexes at which the process began or a peer's stream ended. A replica asks the voters about them.
+    commits_at_breaks: Mutex<BTreeSet<u64>>,
 }
 
 #[derive(Clone)]
@@ -91,7 +97,19 @@ impl Upkeep {
             looks: Rounds::default(),
             log_passes: Rounds::default(),
             store_passes: Rounds::default(),
+            commits_at_breaks: Mutex::default(),
         }
+    }
+
+    pub(crate) fn note_break(&self, commit: u64) {
+        let mut commits = self.commits_at_breaks.lock();
+        if commits.insert(commit) && commits.len() > BREAKS {
+            commits.pop_first();
+        }
+    }
+
+    pub(crate) fn commits_at_breaks(&self) -> BTreeSet<u64> {
+        self.commits_at_breaks.lock().clone()
     }
 
     pub(crate) fn seen(&self) -> Seen {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
+use lockstep_core::member::jobs::corruption::Landmark;
 use lockstep_core::member::membership::Member;
 use lockstep_host::net::dialer::Dialer;
 use serde::{Deserialize, Serialize};
@@ -58,6 +59,9 @@ pub type HashFuture<'a> = Pin<Box<dyn Future<Output = Result<PeerHash, String>> 
 #[serde(default)]
 struct Question {
     revision: i64,
+    /// Only a replica sends any, with revision 0.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    landmarks: Vec<Landmark>,
 }
 
 #[derive(Default, Deserialize, Serialize)]
@@ -67,6 +71,8 @@ struct HashResponse {
     hash: u32,
     compact_revision: i64,
     hash_revision: i64,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    contradicts_landmark: bool,
 }
 
 #[derive(Default, Deserialize, Serialize)]
@@ -98,7 +104,9 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
                 raft_term: hash.raft_term,
             };
             let PeerHash { hash, compact_revision, hash_revision, .. } = hash;
-            let response = HashResponse { header, hash, compact_revision, hash_revision };
+            let contradicts_landmark =
+                !question.landmarks.is_empty() && shared.handler.contradicts(question.landmarks).await;
+            let response = HashResponse { header, hash, compact_revision, hash_revision, contradicts_landmark };
             Answer::ok("application/json", serde_json::to_vec(&response).expect("numbers"))
         }
         Err(reason) => Answer::refuse(StatusCode::BAD_REQUEST, &reason),
@@ -108,7 +116,28 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
 impl Peers<'_> {
     /// Asks a member for its hash. Tries its URLs one after the other, and returns the first hash that is its own.
     pub(crate) async fn hash_kv(self, member: &Member, revision: i64, limit: Duration) -> Result<PeerHash, HashError> {
-        first_hash(self.dialer, Some((self, member.id)), &member.peer_urls, revision, limit).await
+        let question = Question { revision, landmarks: Vec::new() };
+        Ok(first_hash(self.dialer, Some((self, member.id)), &member.peer_urls, question, limit).await?.into_hash())
+    }
+
+    /// Asks a voter for the hash of its whole history. `None` if its log contradicts a landmark.
+    pub(crate) async fn hash_for_replica(
+        self,
+        voter: &Member,
+        landmarks: &[Landmark],
+        limit: Duration,
+    ) -> Result<Option<PeerHash>, HashError> {
+        let question = Question { revision: 0, landmarks: landmarks.to_vec() };
+        let response = first_hash(self.dialer, Some((self, voter.id)), &voter.peer_urls, question, limit).await?;
+        Ok((!response.contradicts_landmark).then(|| response.into_hash()))
+    }
+}
+
+impl HashResponse {
+    fn into_hash(self) -> PeerHash {
+        let HashResponse { hash, compact_revision, hash_revision, .. } = self;
+        let Header { cluster_id, member_id, revision, raft_term } = self.header;
+        PeerHash { cluster_id, member_id, revision, raft_term, hash, compact_revision, hash_revision }
     }
 }
 
@@ -120,7 +149,7 @@ pub async fn get_hash_kv(
     revision: i64,
     limit: Duration,
 ) -> Result<PeerHash, HashError> {
-    first_hash(dialer, None, urls, revision, limit).await
+    Ok(first_hash(dialer, None, urls, Question { revision, landmarks: Vec::new() }, limit).await?.into_hash())
 }
 
 /// `ids` are those of the cluster and of the member that must answer.
@@ -128,26 +157,16 @@ async fn first_hash(
     dialer: &Dialer,
     ids: Option<(Peers<'_>, u64)>,
     urls: &[String],
-    revision: i64,
+    question: Question,
     limit: Duration,
-) -> Result<PeerHash, HashError> {
+) -> Result<HashResponse, HashError> {
     let mut last = HashError::Failed("it has no peer URL".to_owned());
     for url in urls {
-        match within(limit, "the hash", ask(dialer, ids, url, revision)).await {
-            Ok(response) => {
-                return Ok(PeerHash {
-                    cluster_id: response.header.cluster_id,
-                    member_id: response.header.member_id,
-                    revision: response.header.revision,
-                    raft_term: response.header.raft_term,
-                    hash: response.hash,
-                    compact_revision: response.compact_revision,
-                    hash_revision: response.hash_revision,
-                });
-            }
+        match within(limit, "the hash", ask(dialer, ids, url, &question)).await {
+            Ok(response) => return Ok(response),
             Err(error) => {
                 warn!(
-                    "requested-revision" = revision, "remote-peer-endpoint" = %url, error = %error,
+                    "requested-revision" = question.revision, "remote-peer-endpoint" = %url, error = %error,
                     "failed hash kv request"
                 );
                 let text = error.to_string();
@@ -166,13 +185,13 @@ async fn ask(
     dialer: &Dialer,
     ids: Option<(Peers<'_>, u64)>,
     url: &str,
-    revision: i64,
+    question: &Question,
 ) -> Result<HashResponse, RequestError> {
     let mut link = Link::open(dialer, &url.parse::<PeerUrl>().map_err(|_| RequestError::NoUrl)?).await?;
     let mut headers = HeaderMap::new();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     headers.extend(ids.map(|(peers, _)| (X_ETCD_CLUSTER_ID, hex_value(peers.cluster_id))));
-    let question = Bytes::from(serde_json::to_vec(&Question { revision }).expect("a number"));
+    let question = Bytes::from(serde_json::to_vec(question).expect("numbers"));
     let response = link.send(Method::GET, PATH, headers, question).await?;
     // Early releases of etcd 3.5 ignore the header of the request.
     ids.map_or(Ok(()), |(peers, _)| peers.check_answer(response.headers()))?;

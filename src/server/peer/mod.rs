@@ -82,6 +82,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use lockstep_core::member::jobs::corruption::Landmark;
 use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::version::Version;
 use lockstep_core::member::relay::{Envelope, Relay};
@@ -238,6 +239,11 @@ pub trait Handler: Send + Sync + 'static {
     /// receives.
     fn hash_kv(&self, _revision: i64) -> HashFuture<'_> {
         Box::pin(std::future::ready(Err("this member has not started yet".to_owned())))
+    }
+    /// Whether this member's log is not that of a replica. It is called after [`Handler::hash_kv`].
+    #[doc(hidden)]
+    fn contradicts(&self, _landmarks: Vec<Landmark>) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
     }
     /// What this member tells the peer about its history. With `None`, all peers are accepted by their cluster ID.
     #[doc(hidden)]

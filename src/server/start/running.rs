@@ -197,7 +197,7 @@ impl Running {
             clock,
             excluded,
         );
-        let handler = Arc::new(PeerHandler::new(mailbox, snapshots, guard));
+        let handler = Arc::new(PeerHandler::new(mailbox, log.clone(), snapshots, guard));
         handler.set_node(node.clone());
         let transport = peer::Transport::new(
             peer::Config {
@@ -340,6 +340,7 @@ impl Running {
             tokio::spawn(replica::check_returns(
                 node.clone(),
                 self.transport.clone(),
+                self.log.clone(),
                 election,
                 self.stop_diverged.clone(),
             ));

@@ -144,6 +144,10 @@ fn a_replica_stops_and_keeps_its_files_if_the_voter_returns_to_an_old_copy() {
         ("put a 2", "put a 3", true),
         ("put a 2;put a 3", "lease grant 900", false),
         ("compaction 2", "lease grant 900", false),
+        // No key shows these.
+        ("role add lost", "lease grant 900", false),
+        ("role add lost", "lease grant 900", true),
+        (&format!("{entries};{entries}"), "role add later", false),
     ] {
         let mut cluster = sites(1, 1, &[]);
         let (ctl, copy) = (at(&cluster, 0), cluster.dir().join("copy"));

@@ -6,16 +6,20 @@
 //! | [`compare`] | `--initial-corrupt-check` | the member does not start |
 //! | [`PeriodicCheck`] | `--corrupt-check-time` | the leader raises the alarm `CORRUPT` for one member |
 //! | [`CompactionCheck`] | the gate `CompactHashCheck` | the leader raises it for all members outside the majority |
-//! | [`compare_replica`] | `--replica` | the replica stops |
+//! | [`compare_replica`], [`Landmark`] | `--replica` | the replica stops |
 
 use std::collections::BTreeMap;
 
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
+use lockstep_proto::raftpb::Entry;
+use serde::{Deserialize, Serialize};
 
 use super::alarm_request;
+use crate::member::archive::format::Witness;
 use crate::mvcc::read::{Error as StoreError, Read};
 use crate::mvcc::{HashKv, View};
+use crate::wal;
 
 /// How long the other members get to hash a compaction, before an alarm is raised that names no member.
 const HASHING_PAUSE_MS: u64 = 1_000;
@@ -32,6 +36,14 @@ pub struct Hashed {
 pub struct Reached {
     revision: i64,
     compact_revision: i64,
+}
+
+/// A committed request in a replica's log. Voters that have returned to old copies use its index and term again, for
+/// another request. The hash of the keys misses that if neither request changes a key.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub struct Landmark {
+    term: u64,
+    witness: Witness,
 }
 
 /// For each peer that was asked: its id, and its hash if it has returned one.
@@ -134,6 +146,23 @@ pub enum Verdict {
     /// Raise the alarm for these members. Without a majority, any member may be the corrupt one. As in etcd, the
     /// alarm then has the id 0.
     Corrupt(Vec<u64>),
+}
+
+impl Landmark {
+    /// The newest one up to the index `commit`, if the log still has it. Reads the disk.
+    pub fn before(log: &wal::Reader, commit: u64) -> Option<Landmark> {
+        let entries = (1..=commit.min(log.last_index())).rev().map_while(|index| log.read(index, index + 1, 0).ok());
+        entries.into_iter().find_map(|one| Some(Landmark { witness: Witness::of(&one)?, term: one[0].term() }))
+    }
+
+    /// For a voter that has applied up to this index after a linearizable read. Reads the disk.
+    pub fn is_contradicted_by(self, log: &wal::Reader, applied: u64) -> bool {
+        let index = self.witness.index;
+        // A member applies entries before they replace those of an earlier term in its log.
+        let differs =
+            |one: Vec<Entry>| one.iter().any(|it| it.term() == self.term) && Witness::of(&one) != Some(self.witness);
+        applied < index || log.read(index, index + 1, 0).is_ok_and(differs)
+    }
 }
 
 impl Reached {
