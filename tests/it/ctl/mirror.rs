@@ -144,6 +144,9 @@ fn a_mirrored_transaction_stays_one_transaction() {
         // The destination starts at revision 1. Then follow one revision for `first`, `revisions` for the
         // transaction, and one for `last`.
         assert!(status.contains(&format!("\"ModRevision\" : {}\n", 3 + revisions)), "--max-txn-ops {most}: {status}");
+        txn(&source, "put z 1\ndel y --from-key");
+        run(&source, &["put", "last", "2"], "");
+        expect_copy(&destination, "last", "2");
     }
 }
 

@@ -5,7 +5,8 @@
 //!
 //! Clients may have moved to the destination while the mirror still runs. So only the first comparison, and one after
 //! a proven restore, overwrites everything. Any other one copies what the source has changed, as the watch would have,
-//! and corrects what the mirror itself has written.
+//! and corrects what the mirror itself has written. If others have written mirrored keys, a source that may have been
+//! restored takes nothing back, not even the mirror's own writes.
 
 use std::cell::Cell;
 
@@ -56,13 +57,16 @@ impl Mirror {
         let (source, copy) = (Reader::new(&self.source, revisions[0]), Reader::new(&self.destination, revisions[1]));
         self.source.reached.set(revisions[0]);
         self.destination.reached.set(revisions[1]);
-        let (mut equal, mut counts, mut text) = (0u64, [0; 3], String::new());
+        let (mut equal, mut counts, mut text, mut lasting) = (0u64, [0; 3], String::new(), Kept::default());
         walk(&source, &copy, |(name, wanted, found)| {
             let (kind, word) = match (wanted, found) {
                 (Some(wanted), Some(found))
                     if wanted.value == found.value && (found.lease == 0 || wanted.lease != 0) =>
                 {
                     equal += 1;
+                    if wanted.lease != 0 && found.lease == 0 {
+                        lasting.add(&found);
+                    }
                     return Ok(());
                 }
                 (_, None) => (0, "missing"),
@@ -81,6 +85,8 @@ impl Mirror {
         if equal == 0 && counts == [0; 3] {
             say_error("Warning: both sides are empty. Check the endpoints and --prefix.");
         }
+        let advice = "Their copies outlast the mirror, and keep locks held. Before a move, let their leases end";
+        lasting.warn("have a lease at the source", advice);
         let [missing, different, surplus] = counts;
         let later = if source.revision.get() == 0 { " and, after a compaction, later ones" } else { "" };
         text += &format!("{equal} keys equal, {missing} missing, {different} different, {surplus} surplus");
@@ -93,14 +99,19 @@ impl Mirror {
     pub(super) fn converge(&mut self) -> Result<(), Failure> {
         self.progress.resume_at(0);
         self.destination.refresh()?;
-        let copied = self.source.witnessed().min(self.next - 1);
+        let has_moved = !self.source.is_intact() && self.have_others_written()?;
+        let is_restored = self.source.history.get() == History::Restored;
+        let copied = if is_restored { i64::MAX } else { self.source.witnessed().min(self.next - 1) };
         let histories = [&self.source, &self.destination].map(|side| {
             side.witness.take();
             side.history.replace(History::Intact)
         });
-        let overwrites = self.next == 0 || histories.contains(&History::Restored);
+        let is_anew = self.next == 0 || histories.contains(&History::Restored);
+        let overwrites = is_anew && (!has_moved || self.next == 0 || histories[1] == History::Restored);
         if overwrites {
             self.destination.take_over();
+        } else if has_moved {
+            self.destination.give_up();
         }
         let mirrored = RangeRequest { revision: self.next - 1, count_only: true, ..self.source.all() };
         let is_readable = self.next > 1 && self.source.range(mirrored).is_ok();
@@ -113,7 +124,7 @@ impl Mirror {
         let mut is_wiped = self.was_wiped.then_some(true);
         walk(&source, &copy, |(name, wanted, found)| {
             if wanted.is_none() && (is_wiped.is_none() || source.total.get() == 0) {
-                is_wiped = Some(self.seems_wiped(&source, copy.total.get(), revision, overwrites)?);
+                is_wiped = Some(self.seems_wiped(&source, copy.total.get(), revision, is_anew)?);
             }
             let may_prune = self.plan.prunes && is_wiped == Some(false) && self.source.is_intact();
             let is_new = wanted.as_ref().is_some_and(|kv| kv.mod_revision > copied);
@@ -156,6 +167,16 @@ impl Mirror {
         );
         self.next = revision + 1;
         Ok(())
+    }
+
+    /// Whether the copy has a key that another client may have written.
+    fn have_others_written(&self) -> Result<bool, Failure> {
+        if self.destination.owns(None) {
+            return Ok(false);
+        }
+        let mut is_found = false;
+        let read = Reader::new(&self.destination, 0).each(|kv| is_found |= !self.destination.owns(Some(kv)));
+        read.map(|()| is_found).or_else(|why| if says(&why, DENIED) { Ok(true) } else { Err(why) })
     }
 
     /// For `--rev`, which begins without a comparison. Asked for its newest key, etcd would load all keys at once.
@@ -208,11 +229,16 @@ impl<'a> Reader<'a> {
 
     /// Reads all keys, and returns how often they were overwritten.
     fn count_updates(&self) -> Result<i64, Failure> {
-        let (mut keys, mut none, mut updates) = (self.keys(), Keys::new(Bytes::new(), 0, |_| Ok(Page::default())), 0);
+        let mut updates = 0;
+        self.each(|kv| updates += kv.version - 1).map(|()| updates)
+    }
+
+    fn each(&self, mut visit: impl FnMut(&KeyValue)) -> Result<(), Failure> {
+        let (mut keys, mut none) = (self.keys(), Keys::new(Bytes::new(), 0, |_| Ok(Page::default())));
         while let Some((_, Some(kv), _)) = keys.next_with(&mut none)? {
-            updates += kv.version - 1;
+            visit(&kv);
         }
-        Ok(updates)
+        Ok(())
     }
 
     fn page(&self, key: Bytes) -> Result<Page, Failure> {

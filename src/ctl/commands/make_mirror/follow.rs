@@ -128,13 +128,16 @@ impl Mirror {
     fn take(&mut self, mut answer: Answer, pending: &mut Pending) -> Result<WatchResponse, Failure> {
         while let Some(event) = answer.next_event().map_err(failed)? {
             let (is_put, Some(kv)) = (event.r#type() == EventType::Put, event.kv) else { continue };
+            let name = kv.key.strip_prefix(&self.source.prefix[..]).unwrap_or(&kv.key);
+            let change = self.destination.change(name, is_put.then_some(&kv.value));
+            // One revision can put a key and delete its range, but one txn cannot name the key twice.
+            let is_repeated = || pending.changes.iter().any(|earlier| earlier.key == change.key);
             if pending.last_event.as_ref().is_some_and(|last| last.mod_revision != kv.mod_revision) {
                 self.complete(kv.mod_revision - 1, pending)?;
-            } else if pending.changes.len() == self.plan.ops_max {
+            } else if pending.changes.len() == self.plan.ops_max || is_repeated() {
                 self.flush(&mut pending.changes)?;
             }
-            let name = kv.key.strip_prefix(&self.source.prefix[..]).unwrap_or(&kv.key);
-            pending.changes.push(self.destination.change(name, is_put.then_some(&kv.value)));
+            pending.changes.push(change);
             pending.last_event = Some(kv);
         }
         Ok(answer.head)

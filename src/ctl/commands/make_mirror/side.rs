@@ -158,14 +158,20 @@ impl Side {
         Ok(())
     }
 
-    /// Reads the newest revision with an empty txn, which needs no permission.
+    /// Reads the revision with an empty txn, which needs no permission. That is serializable, so it may lag.
     pub(super) fn refresh(&self) -> Result<(), Failure> {
-        self.observe(self.txn(&TxnRequest::default())?.header)
+        let header = self.txn(&TxnRequest::default())?.header;
+        self.observe(header.filter(|header| header.revision > self.revision()))
     }
 
     /// Lets the mirror overwrite all that has been written so far.
     pub(super) fn take_over(&self) {
         self.own.replace(std::iter::once(0..self.revision() + 1).collect());
+    }
+
+    /// Makes all that has been written so far count as the writes of others.
+    pub(super) fn give_up(&self) {
+        self.own.take();
     }
 
     /// Whether no other client can have left a key in this state. Any of their revisions may have deleted a key.
@@ -185,6 +191,10 @@ impl Side {
 
     /// The newest state of each key.
     pub(super) fn read_all(&self, keys: &[Bytes]) -> Result<Vec<Option<KeyValue>>, Failure> {
+        // An empty txn is serializable.
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
         let get = |key| RequestOp { request: Some(RequestRange(RangeRequest { key, ..Default::default() })) };
         let answer =
             match self.txn(&TxnRequest { success: keys.iter().cloned().map(get).collect(), ..Default::default() }) {

@@ -180,14 +180,21 @@ fn a_restored_destination_is_compared_again() {
 }
 
 #[test]
-fn only_a_proven_restore_undoes_the_writes_of_others() {
+fn only_a_restore_of_the_destination_undoes_the_writes_of_others() {
     let moved = "start --prune; watched; copy del a; copy put b 2; copy put x 2";
     let kept = "says others may have changed at the destination: 3; put z 1; copy has z; copy holds b=2 x=2 z=1";
+    let with_c = "copy holds b=2 c=1 x=2 z=1";
     check(&[
         &format!("{moved}; copy compact; copy restart; {kept}"),
         &format!("put c 1; del c; {moved}; restart; {kept}"),
-        // The mirror still prunes what it has written itself.
-        &format!("{moved}; put c 1; copy has c; pause; restart; del c; put z 1; compact; resume; {kept}"),
+        // A source that was restored, or may have been, does not even take back what the mirror has written.
+        &format!(
+            "{moved}; put c 1; copy has c; pause; restart; del c; put z 1; compact; resume; says others may; {with_c}"
+        ),
+        &format!("save; {moved}; put c 1; copy has c; restore; says others may; put z 1; copy has z; {with_c}"),
+        // Writes beside the copy are no sign of a move.
+        "save; start --prune --prefix a; watched; copy put x 1; put a2 1; copy has a2; restore; \
+         says pruned at the destination: 1",
         // The mirror's deletion finds no key, so it is no witness.
         &format!("{moved}; del a; copy restart; put z 1; copy has z; restart; put y 1; copy has y; never was restored"),
     ]);
@@ -270,6 +277,8 @@ fn a_check_names_each_kind_of_difference() {
     sites.run("put s/a 1; put s/b 1; put s/c 1; copy put to/b 2; copy put to/c 1; copy put to/d 1");
     let lease = sites.sides[1].client(0).lease_grant(LeaseGrantRequest { ttl: 600, id: 0 }).unwrap().id;
     sites.run(&format!("put leased 1; copy put leased 1 --lease {lease:x}"));
+    let lease = sites.sides[0].client(0).lease_grant(LeaseGrantRequest { ttl: 600, id: 0 }).unwrap().id;
+    sites.run(&format!("put lock 1 --lease {lease:x}; copy put lock 1"));
     let [own, other] = sites.sides.each_ref().map(Cluster::endpoints);
     for (to, flags, code, says) in [
         (
@@ -281,6 +290,7 @@ fn a_check_names_each_kind_of_difference() {
         (&other, "--check --prefix s/c --dest-prefix to/c", 0, "1 keys equal, 0 missing, 0 different, 0 surplus"),
         (&other, "--check --prefix s/d --dest-prefix to/d", 1, "1 surplus"),
         (&other, "--check --prefix leased", 1, "different leased"),
+        (&other, "--check --prefix lock", 0, "have a lease at the source: 1"),
         (&other, "--check --prefix typo", 0, "both sides are empty"),
         (&other, "--check --prune", 128, "without --prune"),
         (&own, "--check --prefix s/a --dest-prefix s/b", 0, "1 keys equal"),
