@@ -55,7 +55,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false # a Service named etcd would set ETCD_ variables
-      terminationGracePeriodSeconds: 3600 # the limit of preStop
+      terminationGracePeriodSeconds: 3600 # the limit of ETCD_STOP_KEEPS_QUORUM
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -108,6 +108,8 @@ spec:
               value: "true"
             - name: ETCD_REJOIN_INCARNATION # a removed member returns in a new pod, but not when its container restarts
               valueFrom: {fieldRef: {fieldPath: metadata.uid}}
+            - name: ETCD_STOP_KEEPS_QUORUM # a deleted pod serves until the others have a quorum without it
+              value: "true"
             - name: ETCD_BOOTSTRAP_BESIDE_ARCHIVE # if you add ETCD_ARCHIVE_URL: no empty cluster beside its data
               value: "false"
             - name: ETCD_AUTO_PROMOTE_LEARNERS # an added member votes as soon as it has the data
@@ -120,9 +122,6 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          lifecycle:
-            preStop: # a deleted pod serves until the others have a quorum without it
-              httpGet: {path: /lockstep/prestop, port: metrics}
           startupProbe: # no answer while the member opens a large store: up to 30 minutes
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 2

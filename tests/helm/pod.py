@@ -1,4 +1,4 @@
-"""One pod, as a kubelet runs it: volumes, variables, init containers, restarts, probes, preStop and its status.
+"""One pod, as a kubelet runs it: volumes, variables, init containers, restarts, probes, and its status.
 
 It supports what the chart and the manifest use. A pod has one container besides its init containers.
 """
@@ -136,8 +136,6 @@ class Pod:
     def stop(self, container: dict) -> int:
         grace = self.metadata.get("deletionGracePeriodSeconds", self.spec["terminationGracePeriodSeconds"])
         deadline = time.monotonic() + grace
-        if grace > 1 and self.is_running and (hook := container.get("lifecycle", {}).get("preStop")):
-            self.answers(container, {**hook, "timeoutSeconds": grace})
         self.is_ready = False
         self.process.terminate()
         try:

@@ -1,10 +1,11 @@
-//! Pages of the metrics port, with which a kubelet restarts members without ending the quorum. The core's
-//! [`Neighbours`] decides; this module collects the facts.
+//! Lets a kubelet restart members without ending the quorum. The core's [`Neighbours`] decides; this module collects
+//! the facts.
 //!
 //! * `/readyz?include=direct_links` also fails at a follower that lacks a direct link to a running voter, in either
 //!   direction. One end of a dead link passes, so that a service keeps an endpoint while the relay is deleted.
 //! * `/readyz?exclude_alone=CHECK` excludes a check only while no other voter could take the clients.
-//! * `/lockstep/prestop` answers once the cluster can do without this member.
+//! * With `--stop-keeps-quorum`, a signal stops the member once the cluster can do without it. No page announces a
+//!   stop, because peers rely on the announcement, and the metrics port needs no user.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +15,6 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use futures_util::future::join_all;
 use lockstep_core::member::membership::{Member, replica};
 use lockstep_core::member::repair::departure::{Intent, Neighbours, Report};
@@ -26,33 +26,64 @@ use crate::peer::Transport;
 use crate::peer::repair::ask_for_report;
 
 const PAUSE: Duration = Duration::from_millis(500);
-/// A member stays after all if it still runs so long after a request to `/lockstep/prestop`.
-const INTENT_LIMIT: Duration = Duration::from_secs(10);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Departure {
     node: Arc<Node>,
     transport: Transport,
-    intent: Mutex<(Intent, Instant)>,
+    intent: Mutex<Intent>,
+    /// The last missing link, and when it was looked for. Anybody may ask, so requests share the dials.
+    looked: tokio::sync::Mutex<Option<(Option<String>, Instant)>>,
 }
 
 impl Departure {
     pub(crate) fn new(node: Arc<Node>, transport: Transport) -> Arc<Departure> {
-        Arc::new(Departure { node, transport, intent: Mutex::new((Intent::Stays, Instant::now())) })
+        Arc::new(Departure { node, transport, intent: Mutex::new(Intent::Stays), looked: Default::default() })
     }
 
     pub(crate) fn add_pages(self: &Arc<Self>, pages: Router) -> Router {
-        let pages = pages.layer(from_fn_with_state(self.clone(), extend_readyz));
-        pages.route("/lockstep/prestop", get(wait_until_spared).with_state(self.clone()))
+        pages.layer(from_fn_with_state(self.clone(), extend_readyz))
     }
 
     pub(crate) fn report(&self) -> Report {
-        let (intent, since) = *self.intent.lock();
         Report {
             linked: self.other_voters().into_iter().filter(|id| self.reaches(*id)).collect(),
             serves: self.node.status().leader != 0 && self.node.lag().is_none(),
-            intent: if since.elapsed() < INTENT_LIMIT { intent } else { Intent::Stays },
+            intent: *self.intent.lock(),
         }
+    }
+
+    pub(crate) async fn wait_until_spared(&self) {
+        let Departure { node, transport, intent, .. } = self;
+        let (mut changed, mut led, mut logged) = (Instant::now(), Instant::now(), None::<Instant>);
+        let (mut voters, mut was_spared) = (Vec::new(), false);
+        *intent.lock() = Intent::Waits;
+        while !node.is_stopping() {
+            let neighbours = self.neighbours(|id| self.reaches(id) || transport.is_dialled_by(id)).await;
+            // The patience with silent peers begins at the last answer of one that stays.
+            let is_heard = neighbours.reports.values().flatten().any(|report| report.intent == Intent::Stays);
+            if neighbours.voters != voters
+                || is_heard && replica::witnesses(&node.membership(), node.member_id).count() > 1
+            {
+                (voters, changed) = (neighbours.voters.clone(), Instant::now());
+            }
+            if node.status().leader != 0 {
+                led = Instant::now();
+            }
+            let is_spared =
+                neighbours.may_leave(changed.elapsed().as_millis() as u64, led.elapsed().as_millis() as u64);
+            // The second look sees a peer that was asked to stop at the same moment.
+            if is_spared && was_spared {
+                break;
+            }
+            if !is_spared && logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+                warn!("this member delays its stop: without it, no majority of the voters is linked and serves");
+                logged = Some(Instant::now());
+            }
+            was_spared = is_spared;
+            tokio::time::sleep(PAUSE).await;
+        }
+        *intent.lock() = Intent::Leaves;
     }
 
     fn other_voters(&self) -> Vec<u64> {
@@ -89,11 +120,16 @@ impl Departure {
         if others.iter().all(|id| self.reaches(*id)) {
             return None;
         }
+        let mut looked = self.looked.lock().await;
+        if let Some((reason, _)) = looked.as_ref().filter(|(_, at)| at.elapsed() < PAUSE) {
+            return reason.clone();
+        }
         let mut neighbours = self.neighbours(|id| self.reaches(id)).await;
         // The end that passes is the leader, or else the one with the lower ID.
         neighbours.voters.retain(|id| *id == leader || *id < local);
-        let id = neighbours.indirect()?;
-        Some(format!("this member has no direct link to member {id:x}"))
+        let reason = neighbours.indirect().map(|id| format!("this member has no direct link to member {id:x}"));
+        *looked = Some((reason.clone(), Instant::now()));
+        reason
     }
 }
 
@@ -115,36 +151,4 @@ async fn extend_readyz(State(departure): State<Arc<Departure>>, mut request: Req
         return (StatusCode::SERVICE_UNAVAILABLE, format!("[-]direct_links failed: {reason}\n")).into_response();
     }
     response
-}
-
-async fn wait_until_spared(State(departure): State<Arc<Departure>>) -> &'static str {
-    let Departure { node, transport, intent } = &*departure;
-    let (mut changed, mut led, mut logged) = (Instant::now(), Instant::now(), None::<Instant>);
-    let (mut voters, mut was_spared) = (Vec::new(), false);
-    while !node.is_stopping() {
-        *intent.lock() = (Intent::Waits, Instant::now());
-        let neighbours = departure.neighbours(|id| departure.reaches(id) || transport.is_dialled_by(id)).await;
-        // The patience with silent peers begins at the last answer of one that stays.
-        let is_heard = neighbours.reports.values().flatten().any(|report| report.intent == Intent::Stays);
-        if neighbours.voters != voters || is_heard && replica::witnesses(&node.membership(), node.member_id).count() > 1
-        {
-            (voters, changed) = (neighbours.voters.clone(), Instant::now());
-        }
-        if node.status().leader != 0 {
-            led = Instant::now();
-        }
-        let is_spared = neighbours.may_leave(changed.elapsed().as_millis() as u64, led.elapsed().as_millis() as u64);
-        // The second look sees a peer that was asked to stop at the same moment.
-        if is_spared && was_spared {
-            break;
-        }
-        if !is_spared && logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            warn!("this member delays its stop: without it, no majority of the voters is linked and serves");
-            logged = Some(Instant::now());
-        }
-        was_spared = is_spared;
-        tokio::time::sleep(PAUSE).await;
-    }
-    *intent.lock() = (Intent::Leaves, Instant::now());
-    "ok\n"
 }

@@ -282,10 +282,20 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         }
         std::future::pending().await
     };
+    let mut departs = Box::pin(async {
+        let stopped = asked_to_stop().await;
+        if config.stop_keeps_quorum && is_process {
+            tokio::select! {
+                () = member.departure.wait_until_spared() => {}
+                _ = asked_to_stop() => {}
+            }
+        }
+        stopped
+    });
     let first = tokio::select! {
         biased;
         stopped = &mut removed => Some(stopped),
-        stopped = asked_to_stop() => Some(stopped),
+        stopped = &mut departs => Some(stopped),
         _ = &mut published => None,
         never = serves_alone => never,
     };
@@ -295,6 +305,7 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
             releases::check_permissions(node.peers(), node.member_id, &node.auth(), &node.membership()).await
     {
         // A member that joins a cluster learns only now whether authentication is enabled there.
+        drop(departs);
         node.stop();
         member.stop().await;
         return Err(error.into());
@@ -323,10 +334,11 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
             }
             tokio::select! {
                 stopped = &mut removed => stopped,
-                stopped = asked_to_stop() => stopped,
+                stopped = &mut departs => stopped,
             }
         }
     };
+    drop(departs);
     reporting.abort();
     if matches!(stopped, Stopped::Embedded { has_failed: true }) {
         member.transport.stop();

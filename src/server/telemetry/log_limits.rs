@@ -13,7 +13,7 @@ use tracing::{Level, Metadata};
 use super::allowance::Allowance;
 
 /// The modules that handle a request before its sender is known.
-const EXPOSED: [&str; 4] = ["connection", "http", "peer::http", "v2"];
+const EXPOSED: [&str; 5] = ["cluster::departure", "connection", "http", "peer::http", "v2"];
 /// Only `root` gets as far as the warnings of this module.
 const EXEMPT: &str = "http::recovery";
 const BURST_BYTES: u32 = 1 << 20;

@@ -96,9 +96,11 @@ impl Deployment {
     fn check(&mut self) {
         self.ok(0, "put greeting hello");
         assert_eq!(self.ok(self.members.len() - 1, "get greeting"), "greeting\nhello\n");
+        // A pod that the quorum needs stops only together with the others.
+        self.members.iter().flat_map(|member| &member.server).for_each(|server| server.signal(libc::SIGTERM));
         for member in &mut self.members {
             let mut server = member.server.take().expect("a running member");
-            server.stop();
+            server.wait_end();
             server.read_to_end();
             let unknown = server.seen.iter().find(|line| line.contains("unrecognized environment variable"));
             assert_eq!(unknown, None);

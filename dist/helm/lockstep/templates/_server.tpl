@@ -7,6 +7,7 @@
   "ETCD_LISTEN_PEER_URLS" (printf "%s://0.0.0.0:2380" (include "lockstep.peerScheme" .))
   "ETCD_LISTEN_METRICS_URLS" "http://0.0.0.0:2381"
   "ETCD_AUTO_REJOIN" true
+  "ETCD_STOP_KEEPS_QUORUM" true
   "ETCD_AUTO_DEFRAG" $values.autoDefrag
   "ETCD_AUTO_COMPACTION_MODE" ($values.autoCompactionMode | default "periodic")
   "ETCD_AUTO_COMPACTION_RETENTION" ($values.autoCompactionRetention | default 0 | toJson | trimAll "\"")
@@ -61,7 +62,7 @@ which fails while reverse DNS does not know a new pod. */}}
 {{- end }}
 {{- end }}
 
-{{/* A member that hangs cannot answer preStop, so the probes that restart it have a short grace period. */}}
+{{/* A member that hangs does not stop by itself, so the probes that restart it have a short grace period. */}}
 {{- define "lockstep.defaultProbes" -}}
 startup: # no answer while the member opens a large store: up to 30 minutes
   httpGet: {path: /livez, port: metrics}

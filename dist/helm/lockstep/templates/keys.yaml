@@ -46,7 +46,7 @@ configuration: use extraEnvVars
 existingConfigmap: use extraEnvVars
 command: the image has no shell
 args: use extraEnvVars
-lifecycleHooks: the chart's own hook protects the quorum
+lifecycleHooks: a member delays its own stop for the quorum
 diagnosticMode.enabled: the image has no shell
 namespaceOverride: use Helm's --namespace
 extraDeploy: put these objects into a parent chart

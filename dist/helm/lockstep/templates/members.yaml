@@ -127,11 +127,6 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          {{- if $votes }}
-          lifecycle:
-            preStop: # a deleted pod serves until the others have a quorum without it
-              httpGet: {path: /lockstep/prestop, port: metrics}
-          {{- end }}
           {{- /* No quorum depends on the links of a replica. */}}
           {{- $probes := include "lockstep.probes" . }}
           {{- $votes | ternary $probes (replace "include=direct_links&" "" $probes) | indent 10 }}

@@ -5,8 +5,8 @@ stay. New members need no job: they add themselves, and put the files of a remov
 An upgrade has the job only if it needs it, so that it can repair a cluster that is down. A rollback runs the hooks that
 were rendered for its target, when the later size was unknown, so it always has the job.
 
-So has each rendering without a cluster. It may be the first one, so the job runs beside the change, and preStop keeps
-the pods that the quorum needs until then. The job cannot start once the ConfigMap has another size.
+So has each rendering without a cluster. It may be the first one, so the job runs beside the change, and the pods that
+the quorum needs delay their stop until then. The job cannot start once the ConfigMap has another size.
 */}}
 {{- $name := include "lockstep.fullname" . }}
 {{- $wanted := int .Values.replicaCount }}

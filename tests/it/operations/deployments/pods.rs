@@ -1,7 +1,7 @@
 //! What the chart and the manifest need from their members. `tests/helm` has the same in a control plane.
 
 use super::{Deployment, pod_variables};
-use crate::util::http::{Connection, http_get};
+use crate::util::http::http_get;
 use crate::util::process::Process;
 use crate::util::wait::eventually;
 use crate::util::yaml::read;
@@ -38,7 +38,8 @@ impl Deployment {
     }
 
     fn lose_volume(&mut self, i: usize) {
-        self.process(i).stop();
+        self.process(i).signal(libc::SIGKILL);
+        self.process(i).wait_end();
         std::fs::remove_dir_all(self.dir.path().join(i.to_string())).expect("a volume");
     }
 
@@ -73,17 +74,18 @@ fn a_removed_member_returns_only_in_a_new_pod() {
 }
 
 #[test]
-fn prestop_answers_when_the_others_have_a_quorum() {
+fn a_pod_stops_when_the_others_have_a_quorum() {
     let mut pods = Deployment::of_pods();
     (0..3).for_each(|i| pods.start_pod(i, &[]));
     pods.expect_all_ready();
     pods.process(0).stop();
     (1..3).for_each(|i| pods.expect_readiness(i, "200 ok"));
-    let mut hook = Connection::open(&pods.members[2].ports[2].url());
-    hook.send("GET", "/lockstep/prestop", "text/plain", b"");
+    pods.process(2).signal(libc::SIGTERM);
     eventually("the member holds on", || pods.members[2].server.iter().any(|it| it.log().contains("delays its stop")));
+    pods.ok(1, "put still serving");
     pods.start_pod(0, &[]);
-    assert_eq!(hook.head().status, 200);
+    pods.process(2).wait_end();
+    eventually("a write", || pods.ctl(1).attempt("put without it"));
 }
 
 #[test]
