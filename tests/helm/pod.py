@@ -171,7 +171,10 @@ class Pod:
                 case {"secretKeyRef": {"name": name, "key": key}}:
                     value = self.secret(name)[key]
                 case {"configMapKeyRef": {"name": name, "key": key}}:
-                    value = self.plane.call("GET", f"{self.api}/configmaps/{name}")["data"][key]
+                    data = self.plane.call("GET", f"{self.api}/configmaps/{name}")["data"]
+                    if key not in data and variable["valueFrom"]["configMapKeyRef"].get("optional"):
+                        continue
+                    value = data[key]
                 case other:
                     raise NotImplementedError(other)
             env[variable["name"]] = value

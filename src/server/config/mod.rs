@@ -93,6 +93,7 @@ pub struct Config {
     pub(crate) auto_repair: bool,
     pub(crate) auto_rejoin: bool,
     pub(crate) rejoin_incarnation: String,
+    pub(crate) replica_peer_urls: Vec<String>,
     pub(crate) stop_keeps_quorum: bool,
     pub(crate) bootstrap_beside_archive: bool,
     /// `--force-new-cluster-bump-amount`
@@ -370,6 +371,7 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
         auto_repair: flags.bool("auto-repair"),
         auto_rejoin: flags.bool("auto-rejoin"),
         rejoin_incarnation: flags.text("rejoin-incarnation").to_owned(),
+        replica_peer_urls: url::strings(&url::parse_list(flags.text("replica-peer-urls"))?),
         stop_keeps_quorum: flags.bool("stop-keeps-quorum"),
         bootstrap_beside_archive: flags.bool("bootstrap-beside-archive"),
         bump_amount: flags.u64("force-new-cluster-bump-amount"),

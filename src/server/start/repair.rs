@@ -9,7 +9,7 @@ use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::repair::files::{Damage, Files};
 use lockstep_core::member::repair::helper::{Help, later};
 use lockstep_core::member::repair::patient::{Action, Delay, Input, Outcome, Patient, Setup, Symptom, Waiting};
-use lockstep_core::member::repair::rejoin::{Applicant, Place, Presence};
+use lockstep_core::member::repair::rejoin::{Applicant, Heard, Place, Presence};
 use lockstep_core::member::repair::{DOCTOR, Flags, with_doctor};
 use lockstep_core::ports::clock;
 use lockstep_host::net::acceptor::Acceptor;
@@ -90,6 +90,16 @@ impl Repairs<'_> {
         tell("it asks its peers");
         let (began, mut logged, mut input) = (Instant::now(), None, Input::Due);
         loop {
+            // A replica may not call in time, as when its DNS has this member's former address.
+            if matches!(input, Input::Due) && patient.presence().founds.is_some() {
+                let urls = &self.config.replica_peer_urls;
+                for (url, heard) in urls.iter().zip(join_all(urls.chunks(1).map(|it| listen_to(self.dialer, it))).await)
+                {
+                    if let Heard::Cluster { cluster_id, .. } = heard {
+                        patient.called_by(cluster_id, url);
+                    }
+                }
+            }
             porch.lock().callers.iter().for_each(|(cluster_id, url)| patient.called_by(*cluster_id, url));
             let now = clock::Instant(began.elapsed().as_millis() as u64);
             let stepped = tokio::task::spawn_blocking(move || (patient.step(now, input), patient)).await;

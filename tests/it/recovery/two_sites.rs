@@ -135,6 +135,20 @@ fn doctor_names_the_learner_that_blocks_a_rejoin_and_the_replica_with_the_last_c
     }
 }
 
+#[test]
+fn an_empty_voter_asks_the_replica_that_does_not_call() {
+    let mut cluster = sites(1, 1, &["--auto-rejoin"]);
+    let (id, url) = (cluster.member_id(0), cluster.members[1].peer_url());
+    at(&cluster, 0).ok(&format!("member update {id:x} --peer-urls unix://former:1"));
+    eventually("the replica has it", || at(&cluster, 1).run("member list --consistency s").stdout.contains("former"));
+    let voter = &mut cluster.members[0];
+    voter.kill();
+    fs::remove_dir_all(&voter.data_dir).expect("a data directory");
+    voter.add_flags(&["--replica-peer-urls", &format!("unix://silent:1,{url}")]);
+    voter.spawn();
+    eventually("it waits", || page(&cluster, 0, "/status.json").contains("it is a learner, and cannot"));
+}
+
 /// The voter uses its term again, and its log overtakes the replica's. So Raft finds no conflict.
 #[test]
 fn a_replica_stops_and_keeps_its_files_if_the_voter_returns_to_an_old_copy() {

@@ -10,6 +10,13 @@
 {{- lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 }}
 {{- end }}
 
+{{- define "lockstep.replicaUrls" -}}
+{{- range $ordinal := until (include "lockstep.readCount" . | int) }}
+{{- $pod := printf "%s-read-%d" (include "lockstep.fullname" $) $ordinal }}
+{{- if $ordinal }},{{ end }}{{ include "lockstep.peerUrl" (list $ $pod) }}
+{{- end }}
+{{- end }}
+
 {{- define "lockstep.readSelector" -}}
 {{ include "lockstep.releaseSelector" . }}
 app.kubernetes.io/component: replica

@@ -57,6 +57,8 @@ which fails while reverse DNS does not know a new pod. */}}
 {{- end }}
 - name: ETCD_REJOIN_INCARNATION # a removed member returns in a new pod, but not when its container restarts
   valueFrom: {fieldRef: {fieldPath: metadata.uid}}
+- name: ETCD_REPLICA_PEER_URLS # empty members start no cluster beside a replica with data
+  valueFrom: {configMapKeyRef: {name: {{ include "lockstep.fullname" . | quote }}, key: replica-urls, optional: true}}
 {{- range $name, $value := $env }}
 - {name: {{ $name }}, value: {{ quote $value }}}
 {{- end }}

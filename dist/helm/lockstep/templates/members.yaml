@@ -6,6 +6,7 @@ metadata:
   {{- include "lockstep.metadata" (list . "") | nindent 2 }}
 data:
   initial-cluster: {{ include "lockstep.initialCluster" . }}
+  replica-urls: {{ include "lockstep.replicaUrls" . | quote }}
   endpoints: {{ include "lockstep.endpoints" (list . .Values.replicaCount) }}
   {{ include "lockstep.sizeKey" . }}: "true" # see scaling.yaml
 {{- $contexts := dict "member" . }}
