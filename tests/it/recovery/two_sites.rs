@@ -188,6 +188,8 @@ fn a_replica_stops_and_keeps_its_files_if_the_voter_returns_to_an_old_copy() {
         }
         assert!(!replica.wait_end().success() && replica.log().contains("differs from that of the voters"), "{lost}");
         assert!(replica.data_dir.join("member/diverged.json").exists() && !replica.data_dir.join("damaged").exists());
+        let salvaged = Ctl::within(cluster.dir()).run("salvage --data-dir m1.etcd --output salvaged");
+        assert!(salvaged.code == Some(10) && salvaged.stderr.contains("may mix two histories"), "{}", salvaged.stderr);
     }
 }
 

@@ -140,6 +140,12 @@ pub(crate) fn salvage(request: &Request<'_>, show: &mut dyn FnMut(&str, u64, u64
     let damaged = Damaged::read(&stopped, request, &correctors, &mut work)?;
     let state = rebuild(&damaged, request, &mut work)?;
     write(&unfinished, state, &damaged, request, &mut work)?;
+    let is_replica = damaged.own(&damaged.members, request).is_some_and(|own| own.is_learner);
+    if is_replica && files_of(&stopped).divergence().is_some() {
+        let note = "Warning: this replica stopped because its data differs from the voters'. It may mix two histories.";
+        work.report.notes.push(note.to_owned());
+        work.report.doubtful_up_to = Some(work.report.revision);
+    }
     interrupted()?;
     unfinished.finish()?;
     Ok(Report { corrected_bits: correctors.iter().map(Corrector::corrected_bits).sum(), ..work.report })
@@ -212,13 +218,15 @@ impl Work<'_> {
     }
 }
 
+fn files_of(stopped: &Stopped) -> Files {
+    Files { disk: stopped.disk.clone(), wal_disk: stopped.wal_disk.clone(), wal_dir: format!("./{}", stopped.wal_dir) }
+}
+
 /// The history that the note beside the log and the store name.
 fn history_of(stopped: &Stopped, surveys: &[Survey]) -> Result<History, Error> {
-    let wal_dir = format!("./{}", stopped.wal_dir);
-    let files = Files { disk: stopped.disk.clone(), wal_disk: stopped.wal_disk.clone(), wal_dir };
     let row = surveys.iter().find_map(|survey| survey.commit.table(Bucket::Cluster).entries.get(history::KEY));
     let stored: History = row.and_then(|row| str::from_utf8(row).ok()?.parse().ok()).unwrap_or_default();
-    let noted = files.history().unwrap_or_default();
+    let noted = files_of(stopped).history().unwrap_or_default();
     if noted.is_unrelated(stored) {
         let text = format!("the log has the history {noted}, and the store has {stored}: check --wal-dir");
         return Err(Error::Unusable(text));
