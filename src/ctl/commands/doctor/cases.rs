@@ -102,7 +102,7 @@ const CLUSTERS: &[Case<Answers>] = &[
     (|c| c.pages[2] = json!({ "cluster_id": "2", "member_id": "x" }), "critical quorum, warning access c", "Correct the endpoints"),
     (|c| c.isolate(2, json!({ "history": "7-0-0", "history_began": "restored", "revision": 99 })), "critical history", "UNDOES THE RESTORE OF c"),
     (|c| c.isolate(2, json!({ "history": "7-0-0", "history_began": "restored" })), "critical history", "finish the restore of c instead: Make a new cluster of c"),
-    (|c| c.set_all("strangers", json!([{ "member_id": "d" }])), "info history d", "calls this cluster"),
+    (|c| c.set_all("strangers", json!([{ "member_id": "d" }])), "warning history d", "calls this cluster"),
     (|c| { c.set_all("files_lost", json!("x")); c.set_all("are_files_replaced", json!(true)) }, "critical damage a, critical damage b, critical damage c", "older copy: Make a new cluster"),
     (|c| { c.kill(2); c.isolate(1, json!({ "waiting": { "kind": "log", "reason": LogMissing("w".into()).to_string() } })) }, "critical quorum, critical damage b, warning quorum c", "next step: Find its log"),
     (|c| c.set_all("revision", json!(1)), "info backups", "began empty"),

@@ -322,6 +322,9 @@ impl Planner<'_> {
                 "Writes after revision {revision} that only {others} had, unless a log still shows them."
             ));
             loss.after_revision = Some(revision);
+            if view.all().any(Member::is_empty) {
+                loss.add("IF A VOLUME IS ONLY NOT MOUNTED, mount it and restart its member instead.");
+            }
         }
         if source.status.files_lost.is_some() || source.status.store_damage.is_some() && !source.is_damaged() {
             // Of its log, a snapshot has only what is applied.

@@ -140,13 +140,12 @@ fn absent(view: &View, shell: &Shell, found: &mut Findings) {
     }
 }
 
-/// Such a caller may have the data that these members lost before they began empty.
+/// Such a caller may have the data that these members lost before they began empty, or serve that of before a restore.
 fn unlisted_strangers(view: &View, found: &mut Findings) {
     let known = Vec::from_iter(view.all().map(|it| &it.status.member_id).chain(view.listed().iter().map(|it| &it.id)));
     let mut ids = view.running().flat_map(|member| &member.status.strangers).map(|stranger| &stranger.member_id);
     let Some(id) = ids.find(|id| !known.contains(id)) else { return };
-    let severity = if view.kept.began() == "empty" && view.size() < 3 { Warning } else { Info };
-    let finding = found.add(severity, "history", id, "It is no member, has another history, and calls this cluster.");
+    let finding = found.add(Warning, "history", id, "It is no member, has another history, and calls this cluster.");
     finding.advise("Repeat this with its client URL in --endpoints, too: it may have data that the cluster lacks");
 }
 
