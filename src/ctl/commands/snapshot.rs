@@ -108,6 +108,9 @@ pub fn save(context: &mut Context) -> Result<(), Failure> {
     if !version.is_empty() {
         say(&format!("Server version {version}"));
     }
+    if client.status(&client.settings.endpoints[0]).is_ok_and(|status| status.leader == 0) {
+        say_error("Warning: the member has no leader, so the snapshot may lack the cluster's newest writes.");
+    }
     Ok(())
 }
 

@@ -66,6 +66,7 @@ fn role_and_lag_are_shown_and_a_cut_off_replica_has_no_lag_of_zero() {
     check(&cluster, 0, 2, Some(1.0));
     cluster.members[0].kill();
     check(&cluster, 1, 1, None);
+    eventually("a warning", || at(&cluster, 1).run("snapshot save stale.db").stderr.contains("has no leader"));
 }
 
 #[test]
