@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lockstep_host::client::channel::{Dialing, Security};
 use lockstep_host::net::dialer::Dialer;
-use lockstep_host::net::tls::{Reload, Server, ServerSettings, Settings, self_signed};
+use lockstep_host::net::tls::{Nameless, Server, ServerSettings, Settings, self_signed};
 use lockstep_host::pflag::Flags;
 use tracing::warn;
 
@@ -38,15 +38,8 @@ pub(super) fn to_members(flags: &Flags, endpoints: &[String]) -> Result<Dialing,
         keeps_idle_alive: flags.bool("permit-without-stream"),
         window_bytes: None,
     };
-    let cert_file = security.cert_file.clone();
     dialing.use_security(security, endpoints)?;
-    // A member would take the name for that of a user, and then every client of the proxy would have this user's
-    // rights.
-    let mut loaded = dialing.dialer.tls.iter().flat_map(|tls| tls.certificates());
-    if let Some(own) = loaded.find(|loaded| loaded.file == cert_file && !loaded.certificate.common_name.is_empty()) {
-        let name = own.certificate.common_name;
-        return Err(format!("cert has non empty Common Name ({name}): {cert_file}"));
-    }
+    dialing.dialer.tls.iter().try_for_each(|tls| tls.stay_nameless())?;
     Ok(dialing)
 }
 

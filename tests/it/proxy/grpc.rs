@@ -291,6 +291,11 @@ fn tls_works_on_both_sides() {
     let is_about_address = |line: serde_json::Value| line.to_string().contains("valid for 127.0.0.9, not 127.0.0.1");
     while !is_about_address(proxy.process.line("rejected connection on client endpoint")) {}
 
+    std::fs::copy(&client.cert_file, &nameless.cert_file).expect("a certificate");
+    std::fs::copy(&client.key_file, &nameless.key_file).expect("a key");
+    let refusal = "cannot reload certificates; the old ones stay in use";
+    while !proxy.process.line(refusal).to_string().contains("Common Name") {}
+
     let named = own(&client.cert_file, &client.key_file);
     let named = named.each_ref().map(|flag| &**flag);
     let args = [&["grpc-proxy", "start", "--listen-addr=127.0.0.1:0"], &named[..]].concat();

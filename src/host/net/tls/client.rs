@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io;
 use std::net::Ipv4Addr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use rustls::RootCertStore;
@@ -26,6 +27,13 @@ pub struct Client {
     loaded: Reloadable<Loaded>,
     /// The name that the certificates of all servers must have. Not set: each needs the host name of its endpoint.
     server_name: OnceLock<String>,
+    is_nameless: AtomicBool,
+}
+
+/// For a proxy. A member would take the name in its certificate for a user, whose rights all its clients would have.
+pub trait Nameless {
+    /// Fails if the certificate has a common name. From now on, so does each reload.
+    fn stay_nameless(&self) -> Result<(), String>;
 }
 
 struct Loaded {
@@ -43,7 +51,7 @@ impl fmt::Debug for Client {
 
 impl Reload for Client {
     fn reload(&self) -> Result<(), String> {
-        self.loaded.reload(|| load(&self.settings))
+        self.loaded.reload(|| load(&self.settings).and_then(|new| self.check_name(&new).map(|()| new)))
     }
 
     fn files_have_changed(&self) -> bool {
@@ -59,11 +67,18 @@ impl Reload for Client {
     }
 }
 
+impl Nameless for Client {
+    fn stay_nameless(&self) -> Result<(), String> {
+        self.is_nameless.store(true, Ordering::Relaxed);
+        self.check_name(&self.loaded.current())
+    }
+}
+
 impl Client {
     /// Reads the files. The error names the file and the way out.
     pub fn new(settings: ClientSettings) -> Result<Client, String> {
         let loaded = Reloadable::new(settings.common.files(), || load(&settings))?;
-        let client = Client { settings, loaded, server_name: OnceLock::new() };
+        let client = Client { settings, loaded, server_name: OnceLock::new(), is_nameless: AtomicBool::new(false) };
         if !client.settings.server_name.is_empty() {
             client.expect_server_name(&client.settings.server_name);
         }
@@ -74,6 +89,16 @@ impl Client {
     /// does nothing.
     pub fn expect_server_name(&self, name: &str) {
         let _ = self.server_name.set(name.to_owned());
+    }
+
+    fn check_name(&self, loaded: &Loaded) -> Result<(), String> {
+        let file = &self.settings.common.cert_file;
+        let own = loaded.found.certificates.iter().filter(|it| it.file == *file);
+        let name = own.map(|it| &it.certificate.common_name).find(|name| !name.is_empty());
+        match name.filter(|_| self.is_nameless.load(Ordering::Relaxed)) {
+            Some(name) => Err(format!("cert has non empty Common Name ({name}): {file}")),
+            None => Ok(()),
+        }
     }
 
     /// Performs the handshake on a new connection. `host` is the host name or IP address of the endpoint. The server's

@@ -46,7 +46,7 @@ pub mod stream;
 mod verifier;
 
 pub use certificate::Certificate;
-pub use client::Client;
+pub use client::{Client, Nameless};
 pub use details::Details;
 pub use material::{LoadedCertificate, date, now_s};
 pub use reload::Reload;
