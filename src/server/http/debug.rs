@@ -26,8 +26,14 @@ const INDEX: &str = "cmdline\nprofile?seconds=30\n";
 const DEFAULT_SECONDS: u64 = 30;
 const MAX_SECONDS: u64 = 3600;
 
+#[doc(hidden)]
 pub fn vars(node: Arc<Node>) -> Router {
-    Router::new().route("/debug/vars", any(variables)).with_state(node)
+    vars_with(node, std::env::args().collect())
+}
+
+/// The page needs no user, so `cmdline` must have no secrets.
+pub(crate) fn vars_with(node: Arc<Node>, cmdline: Vec<String>) -> Router {
+    Router::new().route("/debug/vars", any(variables)).with_state((node, cmdline))
 }
 
 pub fn pprof() -> Router {
@@ -39,12 +45,12 @@ pub fn pprof() -> Router {
 
 /// Answers `/debug/vars` in the format of Go's package `expvar`, with the variables of etcd and with `cmdline`.
 /// `memstats` is missing, because it describes Go's runtime.
-async fn variables(State(node): State<Arc<Node>>) -> Response {
+async fn variables(State((node, cmdline)): State<(Arc<Node>, Vec<String>)>) -> Response {
     let status = node.status();
     let id = |id: u64| format!("{id:x}");
     let state = if status.leader == node.member_id { "StateLeader" } else { "StateFollower" };
     let lines = [
-        ("cmdline", json!(std::env::args().collect::<Vec<_>>())),
+        ("cmdline", json!(cmdline)),
         ("file_descriptor_limit", json!(open_files::limit(libc::RLIMIT_NOFILE).unwrap_or_default())),
         (
             "raft.status",

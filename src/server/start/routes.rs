@@ -9,6 +9,7 @@ use super::clients;
 use super::running::Running;
 use crate::api::{self, Services};
 use crate::config::Config;
+use crate::config::flags::without_secrets;
 use crate::connection::direct::Direct;
 use crate::connection::kind::unknown_service;
 use crate::status::{self, Status};
@@ -28,7 +29,8 @@ pub(super) fn client_routes(config: &Config, member: &Running) -> ((Router, Opti
         guarded = guarded.merge(http::debug::pprof());
     }
     let guarded = guarded.layer(axum::middleware::from_fn_with_state(node.clone(), http::access::root_only));
-    let mut pages = metrics_routes(config, member).merge(http::debug::vars(node.clone())).merge(guarded);
+    let vars = http::debug::vars_with(node.clone(), without_secrets(&Vec::from_iter(std::env::args())));
+    let mut pages = metrics_routes(config, member).merge(vars).merge(guarded);
     let recovery = http::recovery::Recovery {
         node: node.clone(),
         log: member.log.clone(),
