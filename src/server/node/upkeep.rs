@@ -25,7 +25,7 @@ pub(crate) struct Upkeep {
     pub looks: Rounds,
     pub log_passes: Rounds,
     pub store_passes: Rounds,
-    /// The last commit indexes at which the process began or a peer's stream ended. A replica asks the voters about them.
+    /// The commit indexes at which the process began or a stream ended. A replica asks the voters about them.
     commits_at_breaks: Mutex<BTreeSet<u64>>,
 }
 
