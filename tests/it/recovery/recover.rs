@@ -209,6 +209,17 @@ fn a_survivor_that_has_missed_a_restore_is_not_compared_with_the_archive() {
         assert!(said.contains(says) && (ended.code == Some(0)) == (survivor == 0), "{said}");
         cluster.members[survivor].kill();
     }
+
+    // The former history writes last, as production does after a test copy has used its archive.
+    cluster.members[1].add_flags(&[&format!("--data-dir={}/m1.etcd", root.display())]);
+    cluster.members[1..].iter_mut().for_each(Member::spawn);
+    cluster.set(2, "a", "again");
+    eventually("the archive", || at(&cluster, 2).attempt(&format!("archive drill {url} --timeline 1")));
+    cluster.members[1].kill();
+    wait_for_no_leader(&cluster, 2);
+    assert!(
+        at(&cluster, 2).ok(&format!("cluster recover --dry-run --archive-url {url}")).contains("m2 has the newest")
+    );
 }
 
 #[test]

@@ -170,23 +170,32 @@ impl Archived {
 }
 
 /// The timelines of the survivor's history. A restore usually keeps the cluster ID, but the entries of two histories
-/// cannot be compared. Fails if the survivor has missed a restore or a recovery.
+/// cannot be compared. Fails if another history has written last, as when the survivor has missed a restore.
 fn timelines_of<'a>(bucket: &Archive, all: &'a [Contents], survivor: &Page) -> Result<Vec<&'a Contents>, Failure> {
-    let (mut ours, mut later) = (Vec::new(), None);
+    let (mut ours, mut foreign) = (Vec::new(), Vec::new());
     for one in all.iter().filter(|one| hex(one.timeline.cluster_id) == survivor.cluster_id) {
         let history = intact(catalog::history(bucket, one.timeline.number, Some(one.newest.index)), &mut Vec::new())?;
-        let is_foreign = history.flatten().zip(survivor.history()).is_some_and(|(theirs, own)| theirs.differs(own));
-        later = is_foreign.then_some(one);
-        ours.extend((!is_foreign).then_some(one));
+        match history.flatten().zip(survivor.history()).filter(|(theirs, own)| theirs.differs(*own)) {
+            None => ours.push(one),
+            // Neither the survivor's predecessor nor a member that has started without its volume is a successor.
+            Some((theirs, own)) if own.succeeds(theirs) || one.newest.revision <= 1 => {}
+            Some(_) => foreign.push(one),
+        }
     }
+    let follows = |one: &Contents, own: &Contents| {
+        one.timeline.number > own.timeline.number && one.newest.unix_ms > own.newest.unix_ms
+    };
+    let later = foreign.into_iter().rfind(|one| ours.iter().all(|own| follows(one, own)));
     let Some(Contents { timeline, newest, .. }) = later else { return Ok(ours) };
     Err(unusable(format!(
-        "timeline {} of the archive, up to revision {}, of {}, has another history than {}, which has probably missed \
-         a restore or a recovery. To keep the archive's writes, use `archive restore --timeline {0}`",
+        "timeline {} of the archive, up to revision {}, of {}, has another history than {}, which has revision {}. \
+         Either may have the data that you need: `archive list` shows the timelines, and `archive restore --timeline` \
+         restores one",
         timeline.number,
         newest.revision,
         time::show(newest.unix_ms),
-        survivor.name()
+        survivor.name(),
+        survivor.revision
     )))
 }
 
