@@ -296,7 +296,8 @@ fn open_stream(
     };
     // `cluster recover` lists the cluster that it has replaced among the removed members. No other restore does.
     let cluster = text(headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex);
-    if cluster.is_some_and(|id| id != shared.identity.cluster_id && shared.handler.is_removed(id)) {
+    let is_replaced = |id| shared.handler.is_removed(super::border::history_in(headers).mark(id));
+    if cluster.is_some_and(|id| id != shared.identity.cluster_id && is_replaced(id)) {
         return Err(refuse(StatusCode::GONE, "member of the cluster that this one has replaced", path));
     }
     checked(shared, headers, remote)?;

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use super::one_command::at;
 use super::replace::add_learner;
 use crate::util::certificates::Authority;
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::{Cluster, Kind, Member};
 use crate::util::ctl::Ctl;
-use crate::util::http::http_get;
+use crate::util::http::{Connection, connect, http_get};
 use crate::util::oracle::{self, Etcd};
 use crate::util::port::Port;
 use crate::util::wait::eventually;
@@ -22,6 +22,15 @@ use crate::util::wait::eventually;
 fn wait_for_no_leader(cluster: &Cluster, at: usize) {
     let page = || http_get(&cluster.members[at].client_url(), "/lockstep/recovery");
     eventually("no leader", || page().is_some_and(|(_, page)| page.contains("\"has_leader\":false")));
+}
+
+/// Restores a snapshot with the member's own flags, and starts the member on it.
+fn restore(ctl: &Ctl, file: &str, member: &mut Member, dir: &Path) {
+    let mut flags = member.args_mut().clone();
+    flags.retain(|flag| flag.starts_with("--name") || flag.starts_with("--initial-") && !flag.contains("-state"));
+    ctl.ok(&format!("snapshot restore {file} --data-dir {} {}", dir.display(), flags.join(" ")));
+    member.add_flags(&[&format!("--data-dir={}", dir.display())]);
+    member.spawn();
 }
 
 /// A cluster of two, of which `m1` is dead.
@@ -178,6 +187,14 @@ fn the_archive_is_used_as_far_as_it_restores_and_old_members_stop() {
         assert!(old.wait_end().success() && old.log().contains("permanently removed"));
         assert!(old.data_dir.join("member/left-out").exists(), "together, they could form a quorum again");
     }
+
+    // A later restore has the first cluster ID again, but is not the cluster that was replaced.
+    ctl.ok("snapshot save later.db");
+    for (at, member) in cluster.members.iter_mut().enumerate().skip(1) {
+        restore(&ctl, "later.db", member, &root.join(format!("later{at}")));
+    }
+    cluster.members[1..].iter().for_each(|restored| restored.wait_for_log("cluster ID mismatch"));
+    cluster.set(1, "a", "4");
 }
 
 #[test]
@@ -192,11 +209,7 @@ fn a_survivor_that_has_missed_a_restore_is_not_compared_with_the_archive() {
     eventually("the archive", || ctl.attempt(&format!("archive drill {url}")));
     cluster.members.iter_mut().for_each(|member| member.kill());
     for (at, member) in cluster.members[..2].iter_mut().enumerate() {
-        let mut flags = member.args_mut().clone();
-        flags.retain(|flag| flag.starts_with("--name") || flag.starts_with("--initial-") && !flag.contains("-state"));
-        ctl.ok(&format!("snapshot restore good.db --data-dir new{at} {}", flags.join(" ")));
-        member.add_flags(&[&format!("--data-dir={}/new{at}", root.display())]);
-        member.spawn();
+        restore(&ctl, "good.db", member, &root.join(format!("new{at}")));
     }
     eventually("a write", || ctl.attempt("put b 1"));
     eventually("the archive", || ctl.attempt(&format!("archive drill {url} --timeline 2")));

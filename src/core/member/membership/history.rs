@@ -89,6 +89,16 @@ impl History {
         !self.is_unrelated(former) && self.recovery >> RANDOM_BITS > former.recovery >> RANDOM_BITS
     }
 
+    /// The ID under which `cluster recover` lists a cluster of this history among the removed members. The plain
+    /// cluster ID would also fit a later restore with the same flags.
+    pub fn mark(self, cluster_id: u64) -> u64 {
+        match self {
+            _ if self.is_inherited() => cluster_id,
+            History { origin, seal: 0, .. } => cluster_id ^ origin,
+            History { seal, .. } => cluster_id ^ seal,
+        }
+    }
+
     /// Of two records of one member's history, the one that knows more.
     pub fn or_later(self, other: History) -> History {
         let rank = |it: History| (it.is_named(), it.is_inherited(), it.recovery, it.origin != 0);

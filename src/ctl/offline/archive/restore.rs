@@ -9,6 +9,7 @@ use std::path::Path;
 
 use lockstep_core::interop::store::{self, Export, For, Loaded};
 use lockstep_core::member::archive::catalog::{self, Contents, Plan};
+use lockstep_core::member::membership::history::History;
 use lockstep_core::member::summary::Summary;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::mvcc::{self, Store};
@@ -143,6 +144,11 @@ fn make_directory(
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<(Restored, Summary), Error> {
     let raise = if ending(request, "")?.members.len() == 1 { raise.once() } else { raise };
+    let history = || match catalog::history(bucket, plan.timeline.number, Some(plan.last_index)) {
+        Err(error) if error.is_damage() => Ok(History::default()),
+        read => read.map(Option::unwrap_or_default),
+    };
+    let replaced = check_lost.map(|_| history()).transpose()?;
     let unfinished = Unfinished::begin(&request.data_dir, request.wal_dir.as_deref())?;
     let new_cluster = |store: &mut Store| {
         let (restored, notes) = (raise.apply(store)?, alarms::disarm(store)?);
@@ -153,8 +159,9 @@ fn make_directory(
         // The index goes on, so that the store can stay where it is.
         ending.start.index = ending.start.index.max(restored.index + 1);
         store::revise(store, &Loaded::default(), &mut ending.keep(0))?;
-        if check_lost.is_some() {
-            let id = plan.timeline.cluster_id;
+        // Members of an etcd or an earlier release tell no history.
+        for history in replaced.iter().flat_map(|history| [History::default(), *history]) {
+            let id = history.mark(plan.timeline.cluster_id);
             store.bucket_put(mvcc::Bucket::MembersRemoved, format!("{id:x}").as_bytes(), b"removed");
         }
         store.set_consistent_index(ending.start.index, ending.start.term);
