@@ -5,8 +5,8 @@
 //!
 //! Clients may have moved to the destination while the mirror still runs. So only the first comparison, and one after
 //! a proven restore, overwrites everything. Any other one copies what the source has changed, as the watch would have,
-//! and corrects what the mirror itself has written. If others have written mirrored keys, a source that may have been
-//! restored takes nothing back, not even the mirror's own writes.
+//! and corrects what the mirror itself has written. A restored source must not roll back a destination that others have
+//! changed. So the mirror then [holds](hold), and if a restore is only possible, it takes back none of its own writes.
 
 use std::cell::Cell;
 
@@ -15,8 +15,9 @@ use lockstep_proto::etcdserverpb::RangeRequest;
 use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
 
-use super::Mirror;
 use super::side::{DENIED, History, Side};
+use super::{Mirror, PRINT_INTERVAL};
+use crate::client::block_on;
 use crate::commands::difference::{COMPACTED, FUTURE, Keys, Page, Pair, TOO_LARGE, WRITE_BYTES, says};
 use crate::commands::snapshot::failed;
 use crate::commands::undo::shown;
@@ -99,15 +100,19 @@ impl Mirror {
     pub(super) fn converge(&mut self) -> Result<(), Failure> {
         self.progress.resume_at(0);
         self.destination.refresh()?;
+        if self.next > 0 && self.source.history.get() == History::Restored {
+            self.probe_destination()?;
+            if self.destination.history.get() != History::Restored && !self.destination.owns(None) {
+                hold();
+            }
+        }
         let has_moved = !self.source.is_intact() && self.have_others_written()?;
-        let is_restored = self.source.history.get() == History::Restored;
-        let copied = if is_restored { i64::MAX } else { self.source.witnessed().min(self.next - 1) };
+        let copied = self.source.witnessed().min(self.next - 1);
         let histories = [&self.source, &self.destination].map(|side| {
             side.witness.take();
             side.history.replace(History::Intact)
         });
-        let is_anew = self.next == 0 || histories.contains(&History::Restored);
-        let overwrites = is_anew && (!has_moved || self.next == 0 || histories[1] == History::Restored);
+        let overwrites = self.next == 0 || histories.contains(&History::Restored);
         if overwrites {
             self.destination.take_over();
         } else if has_moved {
@@ -124,7 +129,7 @@ impl Mirror {
         let mut is_wiped = self.was_wiped.then_some(true);
         walk(&source, &copy, |(name, wanted, found)| {
             if wanted.is_none() && (is_wiped.is_none() || source.total.get() == 0) {
-                is_wiped = Some(self.seems_wiped(&source, copy.total.get(), revision, is_anew)?);
+                is_wiped = Some(self.seems_wiped(&source, copy.total.get(), revision, overwrites)?);
             }
             let may_prune = self.plan.prunes && is_wiped == Some(false) && self.source.is_intact();
             let is_new = wanted.as_ref().is_some_and(|kv| kv.mod_revision > copied);
@@ -265,6 +270,17 @@ impl<'a> Reader<'a> {
                 Err(why) => return Err(why),
             }
         }
+    }
+}
+
+/// Copies nothing more. After an exit, a supervisor would start the mirror again, which overwrites everything.
+fn hold() -> ! {
+    loop {
+        say_error(
+            "Warning: the source was restored, and others may have written at the destination, so nothing is copied. \
+             If clients have moved there, stop the mirror. Otherwise start it again without --rev.",
+        );
+        block_on(async { tokio::time::sleep(PRINT_INTERVAL).await });
     }
 }
 

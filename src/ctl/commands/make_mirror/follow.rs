@@ -32,6 +32,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 struct Pending {
     changes: Vec<KeyValue>,
     last_event: Option<KeyValue>,
+    /// A key was put and deleted. No read shows that, so the revision is no witness.
+    has_repeat: bool,
 }
 
 impl Mirror {
@@ -131,10 +133,11 @@ impl Mirror {
             let name = kv.key.strip_prefix(&self.source.prefix[..]).unwrap_or(&kv.key);
             let change = self.destination.change(name, is_put.then_some(&kv.value));
             // One revision can put a key and delete its range, but one txn cannot name the key twice.
-            let is_repeated = || pending.changes.iter().any(|earlier| earlier.key == change.key);
+            let is_repeated = pending.changes.iter().any(|earlier| earlier.key == change.key);
             if pending.last_event.as_ref().is_some_and(|last| last.mod_revision != kv.mod_revision) {
                 self.complete(kv.mod_revision - 1, pending)?;
-            } else if pending.changes.len() == self.plan.ops_max || is_repeated() {
+            } else if pending.changes.len() == self.plan.ops_max || is_repeated {
+                pending.has_repeat |= is_repeated;
                 self.flush(&mut pending.changes)?;
             }
             pending.changes.push(change);
@@ -147,7 +150,8 @@ impl Mirror {
     fn complete(&mut self, revision: i64, pending: &mut Pending) -> Result<(), Failure> {
         self.flush(&mut pending.changes)?;
         self.next = self.next.max(revision + 1);
-        if let Some(last) = pending.last_event.take() {
+        let has_repeat = std::mem::take(&mut pending.has_repeat);
+        if let Some(last) = pending.last_event.take().filter(|_| !has_repeat) {
             self.source.remember(&last);
         }
         self.publish();

@@ -162,7 +162,7 @@ fn a_restored_source_is_compared_again() {
         "save; start --prune; put c 1; equal; restore --bump-revision 1000 --mark-compacted; equal",
         // The last change has the same revision and value in both histories.
         "save; start; put b 2; put a 1; put a 3; equal; pause; restore; put c 1; put d 1; put a 3; resume; equal",
-        "save; put c 1; start --rev 5; watched; pause; restore; put d 1; put e 1; resume; equal",
+        "save; put c 1; start --rev 5; watched; pause; restore; put d 1; put e 1; resume; says nothing is copied",
         // A compaction hides the proof.
         "save; start --prune; del a; put c 1; equal; pause; restore; put d 1; put e 1; put f 1; compact; resume; equal",
     ]);
@@ -191,10 +191,8 @@ fn only_a_restore_of_the_destination_undoes_the_writes_of_others() {
         &format!(
             "{moved}; put c 1; copy has c; pause; restart; del c; put z 1; compact; resume; says others may; {with_c}"
         ),
-        &format!("save; {moved}; put c 1; copy has c; restore; says others may; put z 1; copy has z; {with_c}"),
-        // Writes beside the copy are no sign of a move.
-        "save; start --prune --prefix a; watched; copy put x 1; put a2 1; copy has a2; restore; \
-         says pruned at the destination: 1",
+        &format!("save; {moved}; put c 1; copy has c; restore; says nothing is copied; copy holds b=2 c=1 x=2"),
+        "save; start --prune; put b 2; equal; copy del a; restore; says nothing is copied; copy holds b=2",
         // The mirror's deletion finds no key, so it is no witness.
         &format!("{moved}; del a; copy restart; put z 1; copy has z; restart; put y 1; copy has y; never was restored"),
     ]);
