@@ -169,7 +169,7 @@ pub const SECTIONS: &[Section] = &[
         flag("auto-repair", Bool, "true", Works, "Lockstep only: fetch damaged rows, or a whole store, from a peer, and give them to peers."),
         flag("auto-rejoin", Bool, "false", Works, "Lockstep only: a member with a damaged log or an empty directory has itself replaced, or added; and peers may ask this member for that."),
         flag("rejoin-incarnation", Text, "", Works, "Lockstep only: with --auto-rejoin, a removed member puts its files aside and is added again once this text has changed, such as its pod's UID."),
-        flag("replica-peer-urls", Urls, "", Works, "Lockstep only: with --auto-rejoin, an empty member bootstraps no cluster while a replica with data answers at one of these URLs."),
+        flag("replica-peer-urls", Urls, "", Works, "Lockstep only: with --auto-rejoin, an empty member bootstraps no cluster while a replica with data answers at one of these URLs. It waits a minute for a silent one."),
         flag("stop-keeps-quorum", Bool, "false", Works, "Lockstep only: after SIGTERM or SIGINT, the member serves until the others have a quorum without it, or all of them stop. A second signal ends the wait."),
         flag("bootstrap-beside-archive", Bool, "true", Works, "Lockstep only: if false, an empty cluster starts only if its archive has no data. Members exit otherwise, or with --auto-rejoin wait for a restore."),
         flag("max-learners", Int, "1", Works, "Maximum number of learners in the cluster, without its replicas. Set the same value on all members."),

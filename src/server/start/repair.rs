@@ -9,7 +9,7 @@ use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::repair::files::{Damage, Files};
 use lockstep_core::member::repair::helper::{Help, later};
 use lockstep_core::member::repair::patient::{Action, Delay, Input, Outcome, Patient, Setup, Symptom, Waiting};
-use lockstep_core::member::repair::rejoin::{Applicant, Heard, Place, Presence};
+use lockstep_core::member::repair::rejoin::{Applicant, Place, Presence};
 use lockstep_core::member::repair::{DOCTOR, Flags, with_doctor};
 use lockstep_core::ports::clock;
 use lockstep_host::net::acceptor::Acceptor;
@@ -81,8 +81,9 @@ impl Repairs<'_> {
 
     /// Returns the place that an empty member has got.
     async fn drive(&self, mut patient: Patient, porch: &Mutex<Porch>, cause: &str) -> Result<Option<Place>, String> {
-        let (claim, peer_urls) =
-            (Claim::of_note(self.files.history()), &strings(&self.config.initial_advertise_peer_urls));
+        let (claim, urls) = (Claim::of_note(self.files.history()), strings(&self.config.initial_advertise_peer_urls));
+        // Empty members wait for each caller that tells its URLs, because it may have data.
+        let peer_urls = if patient.kind() == "empty" && self.files.peers().is_none() { &[][..] } else { &urls };
         let asker = Asker { dialer: self.dialer, local: patient.local(), claim, peer_urls, tickets: &self.tickets };
         let kind = patient.kind();
         let tell =
@@ -90,15 +91,9 @@ impl Repairs<'_> {
         tell("it asks its peers");
         let (began, mut logged, mut input) = (Instant::now(), None, Input::Due);
         loop {
-            // A replica may not call in time, as when its DNS has this member's former address.
-            if matches!(input, Input::Due) && patient.presence().founds.is_some() {
+            if matches!(input, Input::Due) && patient.may_bootstrap() {
                 let urls = &self.config.replica_peer_urls;
-                for (url, heard) in urls.iter().zip(join_all(urls.chunks(1).map(|it| listen_to(self.dialer, it))).await)
-                {
-                    if let Heard::Cluster { cluster_id, .. } = heard {
-                        patient.called_by(cluster_id, url);
-                    }
-                }
+                patient.hear_replicas(urls, &join_all(urls.chunks(1).map(|url| listen_to(self.dialer, url))).await);
             }
             porch.lock().callers.iter().for_each(|(cluster_id, url)| patient.called_by(*cluster_id, url));
             let now = clock::Instant(began.elapsed().as_millis() as u64);

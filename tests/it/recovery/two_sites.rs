@@ -148,6 +148,10 @@ fn an_empty_voter_asks_the_replica_that_does_not_call() {
     voter.add_flags(&["--replica-peer-urls", &format!("unix://silent:1,{url}")]);
     voter.spawn();
     eventually("it waits", || page(&cluster, 0, "/status.json").contains("it is a learner, and cannot"));
+    cluster.members[1].kill();
+    cluster.members[0].kill();
+    cluster.members[0].spawn();
+    eventually("it waits", || page(&cluster, 0, "/status.json").contains("a replica does not answer"));
 }
 
 /// The voter uses its term again, and its log overtakes the replica's. So Raft finds no conflict.

@@ -26,6 +26,8 @@ const LONGEST_PAUSE_MS: u64 = 300_000;
 const CALLERS_MS: u64 = 3_000;
 /// Any other member waits so long for them before it bootstraps.
 const REDIAL_MS: u64 = 500;
+/// Before it bootstraps, a member waits so long for a silent replica, which may be starting, too.
+const REPLICAS_MS: u64 = 60_000;
 /// A member whose store may still open waits only so long for another one.
 const PATIENCE_MS: u64 = 30_000;
 
@@ -59,6 +61,7 @@ pub struct Patient {
     round: Option<Round>,
     began: Option<Instant>,
     has_waited: bool,
+    misses_replica: bool,
 }
 
 /// What a member tells operators while it waits.
@@ -185,7 +188,7 @@ impl Setup {
             applicant.files_bytes = files.size_bytes();
         }
         let search = Search::new(applicant, noted.as_ref(), founds, owner);
-        Patient { goal, search, urls: self.urls(), round: None, began: None, has_waited: false }
+        Patient { goal, search, urls: self.urls(), round: None, began: None, has_waited: false, misses_replica: false }
     }
 
     /// The peers that the member has noted, or else those of its flags.
@@ -224,13 +227,28 @@ impl Patient {
     /// A member with this peer URL has called. Members that were added later are not in the flags, and a restore may
     /// have given their cluster another ID than the flags yield.
     pub fn called_by(&mut self, cluster_id: u64, url: &str) {
-        let is_ignored = mutation!(ForeignCallerIgnored) && self.presence().founds != Some(cluster_id);
+        let is_ignored = mutation!(ForeignCallerIgnored) && self.search.founds != Some(cluster_id);
         if let Goal::Place { others } = &mut self.goal
-            && self.search.presence().founds.is_some()
+            && self.search.founds.is_some()
             && !is_ignored
             && !others.iter().flat_map(|(_, known)| known).any(|known| known == url)
         {
             others.push((url.to_owned(), vec![url.to_owned()]));
+        }
+    }
+
+    /// Whether the host should ask at `--replica-peer-urls` before the next [`Input::Due`].
+    pub fn may_bootstrap(&self) -> bool {
+        self.search.founds.is_some()
+    }
+
+    /// A replica may not call in time, as when its DNS has this member's former address.
+    pub fn hear_replicas(&mut self, urls: &[String], answers: &[Heard]) {
+        self.misses_replica = answers.contains(&Heard::Silent);
+        for (url, heard) in urls.iter().zip(answers) {
+            if let Heard::Cluster { cluster_id, .. } = heard {
+                self.called_by(*cluster_id, url);
+            }
         }
     }
 
@@ -289,6 +307,9 @@ impl Patient {
         let heard = Vec::from_iter(others.iter().map(|(name, _)| name.clone()).zip(answers));
         match self.search.hear(&heard) {
             Plan::Found if age_ms < REDIAL_MS => Some(Action::Pause { pause_ms: PAUSE_MS, why: Delay::Callers }),
+            Plan::Found if self.misses_replica && age_ms < REPLICAS_MS => {
+                Some(self.wait("a replica does not answer, and may have the cluster's data".to_owned()))
+            }
             Plan::Found => Some(Action::End(Ok(Outcome::Bootstrap))),
             Plan::Enter(place) => Some(self.enter(place)),
             Plan::Wait(why) => Some(self.wait(why)),

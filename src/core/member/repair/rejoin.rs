@@ -113,7 +113,9 @@ pub struct Search {
     pub applicant: Applicant,
     /// Whether it is known to have been a member.
     pub is_replaced: bool,
-    founds: Option<u64>,
+    pub(super) founds: Option<u64>,
+    /// It has last heard a cluster that does not list it. Peers that do not reach that cluster must not bootstrap.
+    is_beside_cluster: bool,
     owner: Option<u64>,
 }
 
@@ -192,15 +194,19 @@ impl Search {
     /// whose empty log is in the directory.
     pub fn new(applicant: Applicant, noted: Option<&Peers>, founds: Option<u64>, owner: Option<u64>) -> Search {
         let applicant = Applicant { stays_learner: applicant.stays_learner || applicant.is_replica, ..applicant };
-        Search { applicant, is_replaced: noted.is_some(), founds: founds.filter(|_| noted.is_none()), owner }
+        let founds = founds.filter(|_| noted.is_none());
+        Search { applicant, is_replaced: noted.is_some(), founds, is_beside_cluster: false, owner }
     }
 
     pub fn presence(&self) -> Presence {
-        Presence { nonce: self.applicant.nonce, founds: self.founds }
+        Presence { nonce: self.applicant.nonce, founds: self.founds.filter(|_| !self.is_beside_cluster) }
     }
 
     /// `heard` has all other members of the flags, by name.
     pub fn hear(&mut self, heard: &[(String, Heard)]) -> Plan {
+        let lacks_it =
+            |heard: &Heard| matches!(heard, Heard::Cluster { members, .. } if self.applicant.among(members).is_none());
+        self.is_beside_cluster = heard.iter().any(|(_, heard)| lacks_it(heard));
         for (_, heard) in heard {
             let Heard::Cluster { cluster_id, members, .. } = heard else { continue };
             // The cluster's ID derives from its token, which members that were added later may lack.
