@@ -21,7 +21,6 @@ use lockstep_core::ports::disk::Disk;
 use lockstep_core::wal::{self, Metadata, SnapshotMark, Wal};
 use lockstep_proto::raftpb::HardState;
 
-use super::fence;
 use super::file::reason;
 
 /// The name of the member's directory inside the data directory, as in etcd.
@@ -55,7 +54,7 @@ impl<'a> Unfinished<'a> {
     /// Checks that the data directory is missing or empty, and that the separate directory for the log does not
     /// exist. Changes nothing.
     pub fn check(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Error> {
-        if obstacle(data_dir, |name| name == fence::LINK).is_some() {
+        if obstacle(data_dir, |_| false).is_some() {
             // The text of etcdutl, which scripts look for.
             return Err(Error::Refused(format!("data-dir {:?} not empty or could not be read", data_dir.display())));
         }
@@ -82,7 +81,6 @@ impl<'a> Unfinished<'a> {
         let was_interrupted = data_dir.join(boot::RESTORING_DIR).exists();
         let is_accepted = |name: &OsStr| {
             name == boot::RESTORING_DIR
-                || name == fence::LINK
                 || was_interrupted && wal_dir.is_some_and(|dir| unfinished(dir) == data_dir.join(name))
                 || beside.is_some_and(|beside| name == beside)
                 || name == MEMBER && has_unused_member(data_dir)

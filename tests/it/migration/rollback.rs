@@ -43,14 +43,16 @@ fn check_refused(member: &mut Member, program: &Path, says: &str) {
 }
 
 #[test]
-fn no_etcd_starts_whatever_is_moved_aside() {
+fn no_etcd_starts_beside_the_log() {
     let Some(mut cluster) = stopped_etcd() else { return };
     convert(&mut cluster);
+    // `kubeadm upgrade` opens each of these to copy it.
+    shell(&cluster, "test -z \"$(find m0.etcd ! -type d ! -type f)\"");
     let etcds = [Etcd::V34, Etcd::V35Newest, Etcd::V36, Etcd::V37].map(|release| release.program("etcd"));
     let (aside, member) = (cluster.dir().join("aside"), &mut cluster.members[0]);
-    for name in ["member/snap/db", "member/snap", "member/wal", "member", "member/snap/.touch", ".touch"] {
+    for (name, first) in [("member/snap/db", 0), ("member/wal", 0), ("member/.touch", 0), ("member/snap", 2)] {
         fs::rename(member.data_dir.join(name), &aside).expect(name);
-        etcds.iter().flatten().for_each(|etcd| check_refused(member, etcd, ".touch"));
+        etcds[first..].iter().flatten().for_each(|etcd| check_refused(member, etcd, ".touch"));
         fs::rename(&aside, member.data_dir.join(name)).expect(name);
     }
     for dir in ["snap", "wal"] {
@@ -74,6 +76,7 @@ fn the_last_release_converts_opens_and_exports_a_fenced_directory() {
     serve(&mut cluster, &released);
     check_refused(&mut cluster.members[0], &etcd, ".touch");
     shell(&cluster, &format!("{} {EXPORT}", ctl.display()));
+    Ctl::within(cluster.dir()).ok(EXPORT);
     serve(&mut cluster, &etcd);
     convert(&mut cluster);
     check_refused(&mut cluster.members[0], &etcd, ".touch");
