@@ -14,12 +14,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::Request;
-use axum::response::Response;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use futures_util::stream::{self, StreamExt};
 use lockstep_http2::PREFACE;
 use lockstep_http2::frame::{HEAD_BYTES, HEADERS};
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::sync::{SetOnce, watch};
+use tokio::sync::{Semaphore, SetOnce, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::app::App;
@@ -30,6 +33,8 @@ use super::serve::OPENING_LIMIT;
 const HEALTH_LIMIT: Duration = Duration::from_secs(3);
 /// A client that has sent more than this waits for nothing.
 const MOST_BYTES: usize = 16 << 10;
+/// For the bodies of all requests that wait at one port.
+const QUEUE_BYTES: usize = 64 << 20;
 
 /// Makes a [`Listener`](super::listen::Listener) accept connections before the member serves clients.
 #[derive(Clone, Debug)]
@@ -45,17 +50,22 @@ impl Early {
     /// `app` has the routes of all later connections. `leader` is the leader's id, or 0 while there is none.
     pub fn new(app: impl Into<App>, leader: watch::Receiver<u64>, serving: watch::Receiver<bool>) -> Early {
         let waiting = Waiting { app: app.into(), leader, serving: serving.clone() };
-        let routes = Router::new().fallback(move |request: Request| waiting.clone().answer(request));
+        let queue = Queue::new(&serving);
+        let routes = Router::new().fallback(async move |request: Request| match queue.clone().hold(request).await {
+            Some(request) => waiting.clone().answer(request).await,
+            None => refusal(),
+        });
         Early { serving, app: routes.into(), booted: Arc::default() }
     }
 
     /// Requests wait for [`Early::boot`]. Once `waits` is true, `pages` answers all that are not for data.
     pub(crate) fn before_boot(pages: App, waits: watch::Receiver<bool>, serving: watch::Receiver<bool>) -> Early {
         let booted: Arc<SetOnce<Waiting>> = Arc::default();
-        let member = booted.clone();
+        let (member, queue) = (booted.clone(), Queue::new(&serving));
         let routes = Router::new().fallback(move |request: Request| {
-            let (member, pages, mut waits) = (member.clone(), pages.clone(), waits.clone());
+            let (member, pages, mut waits, queue) = (member.clone(), pages.clone(), waits.clone(), queue.clone());
             async move {
+                let Some(request) = queue.hold(request).await else { return refusal() };
                 let is_page = !is_for_data(&request);
                 tokio::select! {
                     biased;
@@ -123,6 +133,53 @@ pub fn has_request(received: &[u8]) -> bool {
 
 fn is_for_data(request: &Request) -> bool {
     ["/v2/", "/v3"].iter().any(|api| request.uri().path().starts_with(api)) || Kind::of(request) == Kind::Call
+}
+
+fn refusal() -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, "this member does not serve yet, and too many requests wait\n").into_response()
+}
+
+/// Where requests of the gateway and the v2 API wait. Their bodies are read meanwhile. Otherwise nobody would notice
+/// that a client has given up, and its write could replace a newer one at any later time.
+#[derive(Clone)]
+struct Queue {
+    serving: watch::Receiver<bool>,
+    bytes: Arc<Semaphore>,
+}
+
+impl Queue {
+    fn new(serving: &watch::Receiver<bool>) -> Queue {
+        Queue { serving: serving.clone(), bytes: Arc::new(Semaphore::new(QUEUE_BYTES)) }
+    }
+
+    /// `None` if the body breaks off, or does not fit.
+    async fn hold(mut self, request: Request) -> Option<Request> {
+        if *self.serving.borrow() || !is_for_data(&request) || Kind::of(&request) == Kind::Call {
+            return Some(request);
+        }
+        let (head, body) = request.into_parts();
+        let (mut rest, mut read, mut has_ended) = (body.into_data_stream().fuse(), Vec::new(), false);
+        let mut taken = self.bytes.try_acquire_many(0).ok()?;
+        loop {
+            tokio::select! {
+                biased;
+                chunk = rest.next(), if !has_ended => match chunk.transpose().ok()? {
+                    Some(chunk) => {
+                        taken.merge(self.bytes.try_acquire_many(chunk.len().try_into().ok()?).ok()?);
+                        read.extend_from_slice(&chunk);
+                    }
+                    None => has_ended = true,
+                },
+                // An error means that the member is stopping.
+                _ = self.serving.wait_for(|serving| *serving) => break,
+            }
+        }
+        let body = match has_ended {
+            true => Body::from(read),
+            false => Body::from_stream(stream::iter([Ok(read.into())]).chain(rest)),
+        };
+        Some(Request::from_parts(head, body))
+    }
 }
 
 /// The requests of early connections.
