@@ -194,6 +194,10 @@ pub(crate) fn moved(status: StatusCode, method: &Method, to: &str, query: Option
 /// Middleware for pages that only a user with the role `root` may open. The header `Authorization` has the token.
 /// Each request has a line in the audit log.
 pub(crate) async fn root_only(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
+    if node.cannot_tell_root() {
+        let text = "this member has not served yet, so it cannot tell who may do this\n".to_owned();
+        return after(request, plain(StatusCode::SERVICE_UNAVAILABLE, text)).await;
+    }
     let (account, uri) = (request.extensions().get::<Account>().cloned(), request.uri().clone());
     let identifying = node.identify(&ClientAt(request.headers(), account.as_ref(), uri.path()));
     let permitted = identifying.await.and_then(|caller| {

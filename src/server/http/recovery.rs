@@ -182,7 +182,7 @@ async fn describe(State(recovery): State<Arc<Recovery>>, request: Parts) -> Resp
         is_corrupt: has_alarm || view.known_damage() > 0 || node.upkeep.prevents_restart(),
         is_leaving,
         facts: shows_facts.then_some(facts),
-        archive: is_root.then_some(&recovery.archive_settings),
+        archive: (is_root && !node.cannot_tell_root()).then_some(&recovery.archive_settings),
         ..public
     })
     .into_response()

@@ -12,6 +12,8 @@ pub(crate) struct Lifecycle {
     removal_reported: watch::Sender<bool>,
     /// Whether a recovery has removed this member, so that its own log will never say so.
     is_left_out: AtomicBool,
+    /// Whether the member has yet to learn from its cluster if authentication is enabled, or to enable it.
+    awaits_users: AtomicBool,
     /// The amount by which `cluster recover` wants the revision raised, once it has chosen this member.
     recovery: watch::Sender<Option<u64>>,
     /// Whether gRPC's health service reports that this member serves requests.
@@ -30,6 +32,7 @@ impl Lifecycle {
             stopping: watch::Sender::new(false),
             removal_reported: watch::Sender::new(false),
             is_left_out: AtomicBool::new(false),
+            awaits_users: AtomicBool::new(false),
             recovery: watch::Sender::new(None),
             is_serving: watch::Sender::new(true),
             stops_on_defrag,
@@ -45,6 +48,14 @@ impl Lifecycle {
     }
 
     /// Call this before the removal is reported.
+    pub(crate) fn set_awaits_users(&self, awaits: bool) {
+        self.awaits_users.store(awaits, Ordering::Release);
+    }
+
+    pub(crate) fn awaits_users(&self) -> bool {
+        self.awaits_users.load(Ordering::Acquire)
+    }
+
     pub(crate) fn set_left_out(&self) {
         self.is_left_out.store(true, Ordering::Release);
     }

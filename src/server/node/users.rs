@@ -50,6 +50,11 @@ impl Node {
         rule(&auth, by)
     }
 
+    /// Whether every caller passes for `root` only because this member is new, and has not served yet.
+    pub(crate) fn cannot_tell_root(&self) -> bool {
+        self.lifecycle.awaits_users() && !self.auth().is_enabled()
+    }
+
     /// Whether the caller has said who it is, if that is needed.
     pub fn require_user(&self, caller: &Caller) -> Result<(), EtcdError> {
         let is_nobody = self.users.revision() != 0 && caller.identity().user.is_empty();

@@ -480,6 +480,29 @@ fn without_a_login_the_page_tells_the_log_only_while_there_is_no_leader() {
 }
 
 #[test]
+fn a_member_that_has_not_served_takes_no_order_and_drops_abandoned_writes() {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 2, &[]).expect("lockstepd is built");
+    let url = cluster.members[0].client_url();
+    cluster.members[0].spawn();
+    wait_for_no_leader(&cluster, 0);
+    let page: Value = serde_json::from_str(&http_get(&url, "/lockstep/recovery").expect("a page").1).expect("JSON");
+    let order = format!("/lockstep/recovery?cluster={}&leave", page["cluster_id"].as_str().expect("an ID"));
+    assert_eq!(Connection::open(&url).ask("POST", &order, "text/plain", b"").status, 503);
+
+    let body = format!(r#"{{"key":"YQ==","value":"{}"}}"#, "b2xk".repeat(100_000));
+    let mut abandoned = connect(&url);
+    write!(abandoned, "POST /v3/kv/put HTTP/1.1\r\nHost: m0\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+        .expect("a put");
+    abandoned.shutdown(std::net::Shutdown::Write).expect("the end");
+    assert_eq!(abandoned.read(&mut [0]).expect("the member closes the connection"), 0);
+    let mut patient = Connection::open(&url);
+    patient.send("POST", "/v3/kv/put", "application/json", br#"{"key":"Yg==","value":"MQ=="}"#);
+    cluster.members[1].spawn();
+    assert_eq!(patient.head().status, 200);
+    assert_eq!(at(&cluster, 0).ok("get a z"), "b\n1\n");
+}
+
+#[test]
 fn a_forced_cluster_raises_its_revision() {
     let mut cluster = Cluster::lockstep(1, &[]);
     let ctl = at(&cluster, 0);
