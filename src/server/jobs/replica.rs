@@ -23,6 +23,8 @@ use crate::pool::blocking::run_blocking;
 const CHECK_REST: u32 = 10;
 /// The time for a voter to hash a large store.
 const HASH_LIMIT: Duration = Duration::from_secs(120);
+const UNCHECKED: &str = "this replica has the voters' data now, but its former data could not be compared, as after a \
+                         snapshot. If the voters have returned to old copies, the writes since then are lost here, too";
 
 /// Call this once the member has published its attributes. Runs until the member stops.
 pub(crate) async fn keep_role(node: Arc<Node>, name: String, client_urls: Vec<String>) {
@@ -76,6 +78,7 @@ pub(crate) async fn check_returns(
     // A replica without a log gets all of its data from the voters. After a crash, its store alone may look empty.
     let mut checked_at = (node.status().last_index == 0).then(|| Instant::now() + election);
     node.upkeep.note_break(node.status().commit);
+    let mut checked_commit = 1;
     while !node.is_stopping() {
         let membership = node.membership();
         let voters = Vec::from_iter(membership.voters());
@@ -87,12 +90,20 @@ pub(crate) async fn check_returns(
             replica::is_replica(&membership, node.member_id) && replica::unaware(&membership).next().is_none();
         if is_due && applies && node.confirm().await.is_ok() {
             let (asked_at, log, commits) = (Instant::now(), log.clone(), node.upkeep.commits_at_breaks());
-            let finding = move || Vec::from_iter(commits.into_iter().filter_map(|it| Landmark::before(&log, it)));
+            let is_released = commits.range(checked_commit..).any(|commit| *commit < log.first_index());
+            let (commit, finding) = (node.status().commit, move || {
+                Vec::from_iter(commits.into_iter().filter_map(|it| Landmark::before(&log, it)))
+            });
             let landmarks = run_blocking(finding).await.unwrap_or_default();
             match compare_with_majority(&node, &voters, &landmarks).await {
                 Comparison::Equal => {
-                    info!(took = ?asked_at.elapsed(), "the data of this replica equals that of the voters");
-                    checked_at = Some(asked_at);
+                    match is_released {
+                        true => warn!("{UNCHECKED}"),
+                        false => {
+                            info!(took = ?asked_at.elapsed(), "the data of this replica equals that of the voters")
+                        }
+                    }
+                    (checked_at, checked_commit) = (Some(asked_at), commit);
                 }
                 Comparison::Different => return give_up(REPLICA_DIFFERS.to_owned()),
                 Comparison::Incomparable => {}
