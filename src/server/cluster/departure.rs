@@ -59,7 +59,8 @@ impl Departure {
         let (mut voters, mut was_spared) = (Vec::new(), false);
         *intent.lock() = Intent::Waits;
         while !node.is_stopping() {
-            let neighbours = self.neighbours(|id| self.reaches(id) || transport.is_dialled_by(id)).await;
+            let is_linked = |id| self.reaches(id) || transport.is_dialled_by(id);
+            let neighbours = self.neighbours(is_linked, is_linked).await;
             // The patience with silent peers begins at the last answer of one that stays.
             let is_heard = neighbours.reports.values().flatten().any(|report| report.intent == Intent::Stays);
             if neighbours.voters != voters
@@ -94,11 +95,13 @@ impl Departure {
         self.transport.active_since(id).is_some() && !self.transport.links().relayed.contains_key(&id)
     }
 
-    async fn neighbours(&self, is_linked: impl Fn(u64) -> bool) -> Neighbours {
+    /// A peer that gives no reports is assumed to have a link to each voter that `may_run`.
+    async fn neighbours(&self, is_linked: impl Fn(u64) -> bool, may_run: impl Fn(u64) -> bool) -> Neighbours {
         let membership = self.node.membership();
         let voters = Vec::from_iter(membership.voters().map(|voter| voter.id));
         let linked = Vec::from_iter(membership.voters().filter(|voter| is_linked(voter.id)));
-        let reports = join_all(linked.iter().map(|peer| self.ask(peer, &voters))).await;
+        let running = Vec::from_iter(voters.iter().copied().filter(|id| *id == self.node.member_id || may_run(*id)));
+        let reports = join_all(linked.iter().map(|peer| self.ask(peer, &running))).await;
         let reports = linked.iter().map(|peer| peer.id).zip(reports).collect();
         Neighbours { local: self.node.member_id, voters, reports }
     }
@@ -124,7 +127,7 @@ impl Departure {
         if let Some((reason, _)) = looked.as_ref().filter(|(_, at)| at.elapsed() < PAUSE) {
             return reason.clone();
         }
-        let mut neighbours = self.neighbours(|id| self.reaches(id)).await;
+        let mut neighbours = self.neighbours(|id| self.reaches(id), |_| true).await;
         // The end that passes is the leader, or else the one with the lower ID.
         neighbours.voters.retain(|id| *id == leader || *id < local);
         let reason = neighbours.indirect().map(|id| format!("this member has no direct link to member {id:x}"));
