@@ -142,21 +142,21 @@ pub(super) async fn leave(upstream: &Upstream, leases: impl IntoIterator<Item = 
     }
 }
 
-/// `--endpoints-auto-sync-interval`: uses the endpoints that the voters advertise. The given ones stay, too, if a
-/// learner advertises them: a replica may be all that is left of the cluster.
+/// `--endpoints-auto-sync-interval`: uses the endpoints that the voters advertise. The given ones stay, too, while
+/// there is a learner: they may lead to a replica, which can be all that is left of the cluster.
 pub(super) async fn follow_members(upstream: Arc<Upstream>, interval: Duration) {
-    let address = |url: &str| url.rsplit("://").next().unwrap_or(url).to_owned();
-    let given = Vec::from_iter(upstream.endpoints().iter().map(|url| address(url)));
+    let given = upstream.endpoints();
     loop {
         sleep(interval).await;
         let request = MemberListRequest::default();
         let members = upstream.ask::<MemberListResponse>(&Caller::default(), MEMBER_LIST, &request, Repeat::Yes).await;
         match members {
             Ok(response) => {
-                let is_given = |urls: &[String]| urls.iter().any(|url| given.contains(&address(url)));
-                let started = response.members.into_iter().filter(|member| !member.name.is_empty());
-                let serving = started.filter(|member| !member.is_learner || is_given(&member.client_ur_ls));
-                let endpoints: Vec<String> = serving.flat_map(|member| member.client_ur_ls).collect();
+                let voters = response.members.iter().filter(|member| !member.name.is_empty() && !member.is_learner);
+                let mut endpoints = Vec::from_iter(voters.flat_map(|member| member.client_ur_ls.clone()));
+                if response.members.iter().any(|member| member.is_learner) {
+                    endpoints.extend(Vec::from_iter(given.iter().filter(|url| !endpoints.contains(url)).cloned()));
+                }
                 if !endpoints.is_empty() {
                     upstream.set_endpoints(endpoints);
                 }
