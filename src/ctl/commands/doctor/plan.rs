@@ -207,7 +207,10 @@ impl Planner<'_> {
             Some(_) => format!("Replace {name} with a member that gets its data from the others"),
         };
         let mut loss = self.loss_of_rivals(|member| std::ptr::eq(member, patient));
-        if view.rival_of(patient).is_none() && view.differs(patient) {
+        // A cluster that has returned to an old copy does not list the members that were added later.
+        let is_ahead =
+            view.entry_of(patient).is_none() && view.sound_voters().all(|it| patient.revision() > it.revision());
+        if view.rival_of(patient).is_none() && (view.differs(patient) || is_ahead) {
             loss.add(&format!("Whatever only {name} has. Its files are kept."));
             loss.only_at.push(name.to_owned());
         }
