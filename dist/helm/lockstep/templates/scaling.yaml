@@ -66,8 +66,8 @@ spec:
         {{- end }}
         {{- /* Replicas of another site stay. An image that the values name may be too old for these flags. */}}
         {{- $count := include "lockstep.readCount" $ }}
-        {{- $isPinned := or $.Values.image.tag $.Values.image.digest }}
-        {{- if or $count (include "lockstep.installedReadCount" $ | int) (not $isPinned) }}
+        {{- $isOld := or (regexMatch "^v?0[.][0-4]([.]|$)" (toString $.Values.image.tag)) $.Values.image.digest }}
+        {{- if or $count (include "lockstep.installedReadCount" $ | int) (not $isOld) }}
         - --replica-domain={{ include "lockstep.domain" $ }}
         {{- end }}
         {{- range until (int $count) }}
