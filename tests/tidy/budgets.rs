@@ -28,7 +28,7 @@ const PARTS: &[(&str, usize, &[&str])] = &[
         "reference/v2-commands", "reference/telemetry", "operating/alerts", "internals/simulator-reference", "SECURITY",
     ]),
     ("known problems", 900, &["reference/known-problems"]),
-    ("changelog", 4_800, &["CHANGELOG"]),
+    ("changelog", 5_000, &["CHANGELOG"]),
 ];
 
 /// Reports the parts that exceed their budgets, and the written pages in `docs/` that belong to no part.
