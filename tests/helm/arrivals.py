@@ -17,7 +17,8 @@ def bitnami(release: Release) -> None:
     with release.step("install etcd", 3):
         release.helm("install", "lockstep", ROOT / "tests/helm/etcd", f"--set=image={image},password=old")
     # A new etcd cluster has version 3.0 until its leader has reached all members, and Lockstep would not keep that.
-    eventually(lambda: release.has_logged(0, '"enabled capabilities for version","cluster-version":"3.5"'))
+    # Both the line of a first version and that of an update end with it.
+    eventually(lambda: release.has_logged(0, ':"3.5"}'))
     for line in ["user add root:old", "role add root", "user grant-role root root", "user add app:own", "role add app",
                  "role grant-permission app readwrite route", "user grant-role app app", "auth enable"]:
         release.pod(0).execute("lockstepctl", *line.split())
