@@ -44,6 +44,7 @@ fn sample(def: &FlagDef) -> &'static str {
         (_, Kind::Bool) => "true",
         (_, Kind::Duration) => "77s",
         (_, Kind::Text | Kind::List) => "/sample",
+        (_, Kind::Urls) => "http://sample:1",
         _ => "77",
     }
 }
