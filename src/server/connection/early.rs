@@ -204,10 +204,14 @@ impl Waiting {
                     false => pending().await,
                 }
             };
-            // An error means that the member is stopping. The request then gets the error for that.
+            // An error means that the member is stopping.
             tokio::select! {
                 _ = self.serving.wait_for(|serving| *serving) => {}
                 _ = leaderless => {}
+            }
+            // The store may lack the users yet, so that any caller would pass for `root`.
+            if !is_health && !*self.serving.borrow() {
+                return (StatusCode::SERVICE_UNAVAILABLE, "etcdserver: server stopped\n").into_response();
             }
         }
         self.app.answer(request).await

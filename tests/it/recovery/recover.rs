@@ -495,6 +495,15 @@ fn a_member_that_has_not_served_takes_no_order_and_drops_abandoned_writes() {
         .expect("a put");
     abandoned.shutdown(std::net::Shutdown::Write).expect("the end");
     assert_eq!(abandoned.read(&mut [0]).expect("the member closes the connection"), 0);
+    let mut early = Connection::open(&url);
+    early.ask("GET", "/version", "text/plain", b"");
+    early.send("POST", "/v3/kv/range", "application/json", br#"{"key":"YQ==","serializable":true}"#);
+    wait_for_no_leader(&cluster, 0);
+    cluster.members[0].signal(libc::SIGTERM);
+    assert_eq!(early.head().status, 503);
+    cluster.members[0].wait_end();
+    cluster.members[0].spawn();
+    wait_for_no_leader(&cluster, 0);
     let mut patient = Connection::open(&url);
     patient.send("POST", "/v3/kv/put", "application/json", br#"{"key":"Yg==","value":"MQ=="}"#);
     cluster.members[1].spawn();
