@@ -12,7 +12,7 @@ pub(crate) struct Lifecycle {
     removal_reported: watch::Sender<bool>,
     /// Whether a recovery has removed this member, so that its own log will never say so.
     is_left_out: AtomicBool,
-    /// Whether the member has yet to learn from its cluster if authentication is enabled, or to enable it.
+    /// Whether the member has yet to obey `--root-password-file`.
     awaits_users: AtomicBool,
     /// The amount by which `cluster recover` wants the revision raised, once it has chosen this member.
     recovery: watch::Sender<Option<u64>>,

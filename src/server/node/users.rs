@@ -52,7 +52,10 @@ impl Node {
 
     /// Whether every caller passes for `root` only because this member is new, and has not served yet.
     pub(crate) fn cannot_tell_root(&self) -> bool {
-        self.lifecycle.awaits_users() && !self.auth().is_enabled()
+        let membership = self.membership();
+        // A restored store has the users. Any other one has them once it has this member's first publication.
+        let is_new = membership.member(self.member_id).is_none_or(|own| own.client_urls.is_empty());
+        (self.lifecycle.awaits_users() || is_new && !membership.history().is_pending()) && !self.auth().is_enabled()
     }
 
     /// Whether the caller has said who it is, if that is needed.

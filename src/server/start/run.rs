@@ -231,10 +231,7 @@ async fn serve(config: Config, context: &mut Context, shell: Shell) -> Result<St
         });
     }
     let node = &member.node;
-    let membership = node.membership();
-    let is_new = membership.member(node.member_id).is_none_or(|own| own.client_urls.is_empty());
-    // A restored store has the users.
-    node.lifecycle.set_awaits_users(root_password.is_some() || is_new && !membership.history().is_pending());
+    node.lifecycle.set_awaits_users(root_password.is_some());
     let routes = member.departure.add_pages(metrics_routes(&config, &member));
     let app = context.attach(App::of_pages(routes.fallback(http::fallback)));
     metrics.boot(app, node.watch_leader());
