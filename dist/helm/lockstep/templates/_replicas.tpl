@@ -49,8 +49,7 @@ startFromSnapshot: {}
 extraEnvVars:
   - {name: ETCD_REPLICA, value: "true"}
   {{- range .Values.extraEnvVars }}
-  {{- $isChosenByHand := eq (($.Values.updateStrategy).type | toString) "OnDelete" }}
-  {{- if and (ne .name "ETCD_REPLICA") (or $isChosenByHand (ne .name "ETCD_FORCE_NEW_CLUSTER")) }}
+  {{- if not (has .name (list "ETCD_REPLICA" "ETCD_FORCE_NEW_CLUSTER")) }}
   - {{ toJson . }}
   {{- end }}
   {{- end }}
