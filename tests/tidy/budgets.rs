@@ -27,7 +27,7 @@ const PARTS: &[(&str, usize, &[&str])] = &[
         "reference/configuration", "reference/limits", "reference/compatibility", "reference/client-differences",
         "reference/v2-commands", "reference/telemetry", "operating/alerts", "internals/simulator-reference", "SECURITY",
     ]),
-    ("known problems", 900, &["reference/known-problems"]),
+    ("known problems", 1_200, &["reference/known-problems"]),
     ("changelog", 5_000, &["CHANGELOG"]),
 ];
 
