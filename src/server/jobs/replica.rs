@@ -78,6 +78,7 @@ pub(crate) async fn check_returns(
     // A replica without a log gets all of its data from the voters. After a crash, its store alone may look empty.
     let mut checked_at = (node.status().last_index == 0).then(|| Instant::now() + election);
     node.upkeep.note_break(node.status().commit);
+    // Breaks before this index have been checked. One at index 0 has no data to compare.
     let mut checked_commit = 1;
     while !node.is_stopping() {
         let membership = node.membership();
@@ -91,17 +92,15 @@ pub(crate) async fn check_returns(
         if is_due && applies && node.confirm().await.is_ok() {
             let (asked_at, log, commits) = (Instant::now(), log.clone(), node.upkeep.commits_at_breaks());
             let is_released = commits.range(checked_commit..).any(|commit| *commit < log.first_index());
-            let (commit, finding) = (node.status().commit, move || {
-                Vec::from_iter(commits.into_iter().filter_map(|it| Landmark::before(&log, it)))
-            });
+            let commit = node.status().commit;
+            let finding = move || Vec::from_iter(commits.into_iter().filter_map(|it| Landmark::before(&log, it)));
             let landmarks = run_blocking(finding).await.unwrap_or_default();
             match compare_with_majority(&node, &voters, &landmarks).await {
                 Comparison::Equal => {
-                    match is_released {
-                        true => warn!("{UNCHECKED}"),
-                        false => {
-                            info!(took = ?asked_at.elapsed(), "the data of this replica equals that of the voters")
-                        }
+                    if is_released {
+                        warn!("{UNCHECKED}");
+                    } else {
+                        info!(took = ?asked_at.elapsed(), "the data of this replica equals that of the voters");
                     }
                     (checked_at, checked_commit) = (Some(asked_at), commit);
                 }

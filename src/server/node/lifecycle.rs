@@ -47,7 +47,6 @@ impl Lifecycle {
         self.is_serving.subscribe()
     }
 
-    /// Call this before the removal is reported.
     pub(crate) fn set_awaits_users(&self, awaits: bool) {
         self.awaits_users.store(awaits, Ordering::Release);
     }
@@ -56,6 +55,7 @@ impl Lifecycle {
         self.awaits_users.load(Ordering::Acquire)
     }
 
+    /// Call this before the removal is reported.
     pub(crate) fn set_left_out(&self) {
         self.is_left_out.store(true, Ordering::Release);
     }
