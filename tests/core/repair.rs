@@ -375,7 +375,7 @@ fn applicant(id: u64) -> Applicant {
 
 #[test]
 fn a_cluster_is_founded_only_if_nobody_can_have_its_data() {
-    let empty = |founds| Heard::Applicant(Presence { nonce: 0, founds });
+    let empty = |founds| Heard::Applicant(Presence { nonce: 0, founds, has_data: false });
     let cluster = |cluster_id, has_run| Heard::Cluster {
         cluster_id,
         members: vec![member(1, true), member(3, has_run)],

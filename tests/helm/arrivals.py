@@ -79,9 +79,9 @@ def released_chart(release: Release) -> pathlib.Path:
 
 
 def snapshot(release: Release) -> None:
-    """A start from a snapshot. Neither a restart nor a lost volume restores it again."""
-    with release.step("install one member", 1):
-        release.apply(replicaCount=1, auth=PLAIN)
+    """A start from a snapshot, beside a former replica. Neither a restart nor a lost volume restores it again."""
+    with release.step("install one member and a replica", 1, replicas=1):
+        release.apply(replicaCount=1, auth=PLAIN, readReplicas={"replicaCount": 1})
     release.write()
     time.sleep(2)
     release.stop_writing()
@@ -92,7 +92,8 @@ def snapshot(release: Release) -> None:
     release.kubectl("wait", "pvc/backup", "--for=jsonpath={.status.phase}=Bound", "--timeout=60s")
     backup = release.pod(0).make_volume({"name": "backup", "persistentVolumeClaim": {"claimName": "backup"}})
     shutil.copyfile(f"{release.pod(0).volumes['data']}/saved.db", f"{backup}/saved.db")
-    release.lose_everything()
+    release.helm("uninstall", "lockstep", "--cascade=foreground", "--wait")
+    release.kubectl("delete", "pvc", "--selector=app.kubernetes.io/component=member")
     with release.step("start from the snapshot", 3):
         source = {"enabled": True, "existingClaim": "backup", "snapshotFilename": "saved.db"}
         release.apply(replicaCount=3, startFromSnapshot=source)
@@ -103,3 +104,5 @@ def snapshot(release: Release) -> None:
         release.kubectl("delete", "pvc", "data-lockstep-2", "--wait=false")
         release.kubectl("delete", "pods", "--all")
     assert release.pod(2).log.read_text().count("restored snapshot") == 1
+    with release.step("delete the former replica with its volume", 3, replicas=1):
+        release.lose_volume("read-0")

@@ -55,7 +55,8 @@ impl Repairs<'_> {
             return Err(with_doctor(reason));
         }
         error!(error = reason, "the data of this member is damaged; asking its peers for help");
-        let porch = Porch::shared(Presence { nonce: setup.applicant.nonce, founds: None }, self.tickets.clone());
+        let presence = Presence { nonce: setup.applicant.nonce, founds: None, has_data: true };
+        let porch = Porch::shared(presence, self.tickets.clone());
         let options = lockstep_host::datadir::log_options(!self.config.unsafe_no_fsync);
         let repaired = async {
             let patient = tokio::task::spawn_blocking(move || setup.damaged(part, symptom, options)).await;

@@ -395,6 +395,7 @@ fn survey(random: &mut Random) {
         "new" | "other flags" | "damaged" => Heard::Applicant(Presence {
             nonce: 0,
             founds: (*kind != "damaged").then_some(CLUSTER + u64::from(*kind != "new")),
+            has_data: *kind == "damaged",
         }),
         "silent" => Heard::Silent,
         _ => Heard::Cluster {

@@ -62,6 +62,8 @@ pub struct Patient {
     began: Option<Instant>,
     has_waited: bool,
     misses_replica: bool,
+    /// The age at which a survey last ruled out a bootstrap.
+    disagreed_ms: u64,
 }
 
 /// What a member tells operators while it waits.
@@ -188,7 +190,8 @@ impl Setup {
             applicant.files_bytes = files.size_bytes();
         }
         let search = Search::new(applicant, noted.as_ref(), founds, owner);
-        Patient { goal, search, urls: self.urls(), round: None, began: None, has_waited: false, misses_replica: false }
+        let (urls, round, began) = (self.urls(), None, None);
+        Patient { goal, search, urls, round, began, has_waited: false, misses_replica: false, disagreed_ms: 0 }
     }
 
     /// The peers that the member has noted, or else those of its flags.
@@ -246,8 +249,12 @@ impl Patient {
     pub fn hear_replicas(&mut self, urls: &[String], answers: &[Heard]) {
         self.misses_replica = answers.contains(&Heard::Silent);
         for (url, heard) in urls.iter().zip(answers) {
-            if let Heard::Cluster { cluster_id, .. } = heard {
-                self.called_by(*cluster_id, url);
+            self.search.replicas.insert(url.clone());
+            match heard {
+                Heard::Cluster { cluster_id, .. } => self.called_by(*cluster_id, url),
+                // After a crash, a store may list no members until the log has been applied again.
+                Heard::Newcomer | Heard::Applicant(Presence { has_data: true, .. }) => self.called_by(0, url),
+                Heard::Silent | Heard::Applicant(_) => {}
             }
         }
     }
@@ -297,17 +304,22 @@ impl Patient {
             }
             return None;
         };
+        let mut heard = Vec::from_iter(others.iter().map(|(name, _)| name.clone()).zip(answers));
+        self.search.drop_former_replicas(&mut heard);
         let mut running = BTreeSet::new();
-        for ((_, urls), heard) in others.iter().zip(&answers) {
-            let Heard::Cluster { members, .. } = heard else { continue };
+        for (name, urls) in others {
+            let Some((_, Heard::Cluster { members, .. })) = heard.iter().find(|(it, _)| it == name) else { continue };
             running.extend(urls.first().cloned());
             self.urls.extend(members.iter().flat_map(|member| member.peer_urls.clone()));
         }
         self.urls.retain(|url| !self.search.applicant.peer_urls.contains(url));
-        let heard = Vec::from_iter(others.iter().map(|(name, _)| name.clone()).zip(answers));
-        match self.search.hear(&heard) {
+        let plan = self.search.hear(&heard);
+        if plan != Plan::Found {
+            self.disagreed_ms = age_ms;
+        }
+        match plan {
             Plan::Found if age_ms < REDIAL_MS => Some(Action::Pause { pause_ms: PAUSE_MS, why: Delay::Callers }),
-            Plan::Found if self.misses_replica && age_ms < REPLICAS_MS => {
+            Plan::Found if self.misses_replica && age_ms < self.disagreed_ms + REPLICAS_MS => {
                 Some(self.wait("a replica does not answer, and may have the cluster's data".to_owned()))
             }
             Plan::Found => Some(Action::End(Ok(Outcome::Bootstrap))),

@@ -8,7 +8,7 @@
 //! # What could go wrong
 //!
 //! * **Empty members could start a second cluster.** A member bootstraps a cluster only if all other members in its
-//!   flags answer that they are empty, too.
+//!   flags answer that they are empty, too, and no replica with data is known.
 //! * **A stale peer could mistake the member for a new one.** That answer counts only if all members in the flags
 //!   agree, or after a sponsor's linearizable read.
 //! * **A second process could have a running member replaced.** After its read, the sponsor must find the applicant's
@@ -24,6 +24,8 @@
 //! A removed member stays out, unless its `--rejoin-incarnation` has changed since it last served. Its sponsor must
 //! have the same history and list that ID as removed, which proves that the cluster has all writes in the member's
 //! files.
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -73,6 +75,9 @@ pub struct Presence {
     pub nonce: u64,
     /// The cluster that it would found with the other initial members; `None` if it knows of an earlier life.
     pub founds: Option<u64>,
+    /// It has a member's files, in place or aside.
+    #[serde(default)]
+    pub has_data: bool,
 }
 
 /// What an applicant hears from another member of its flags.
@@ -114,8 +119,10 @@ pub struct Search {
     /// Whether it is known to have been a member.
     pub is_replaced: bool,
     pub(super) founds: Option<u64>,
-    /// It has last heard a cluster that does not list it. Peers that do not reach that cluster must not bootstrap.
+    /// It has last heard a replica, or a cluster that does not list it. Peers that do not hear them must not bootstrap.
     is_beside_cluster: bool,
+    /// The peer URLs of replicas outside `--initial-cluster`, which are also their names in a survey.
+    pub(super) replicas: BTreeSet<String>,
     owner: Option<u64>,
 }
 
@@ -195,19 +202,50 @@ impl Search {
     pub fn new(applicant: Applicant, noted: Option<&Peers>, founds: Option<u64>, owner: Option<u64>) -> Search {
         let applicant = Applicant { stays_learner: applicant.stays_learner || applicant.is_replica, ..applicant };
         let founds = founds.filter(|_| noted.is_none());
-        Search { applicant, is_replaced: noted.is_some(), founds, is_beside_cluster: false, owner }
+        let is_replaced = noted.is_some();
+        Search { applicant, is_replaced, founds, is_beside_cluster: false, replicas: BTreeSet::new(), owner }
     }
 
     pub fn presence(&self) -> Presence {
-        Presence { nonce: self.applicant.nonce, founds: self.founds.filter(|_| !self.is_beside_cluster) }
+        let has_data = self.applicant.has_files || self.applicant.cluster_id != 0;
+        Presence { nonce: self.applicant.nonce, founds: self.founds.filter(|_| !self.is_beside_cluster), has_data }
+    }
+
+    /// Removes the answers of replicas that have been emptied, or that a restore of the voters has dropped.
+    pub(super) fn drop_former_replicas(&mut self, heard: &mut Vec<(String, Heard)>) {
+        let mut of_voters = Vec::new();
+        for (name, heard) in heard.iter() {
+            let Heard::Cluster { members, history, .. } = heard else { continue };
+            let is_replica = match members.iter().find(|member| member.peer_urls.contains(name)) {
+                // A recovery may have made a voter of a replica.
+                Some(member) => member.is_learner,
+                None => self.replicas.contains(name),
+            };
+            if is_replica {
+                self.replicas.insert(name.clone());
+            } else {
+                self.replicas.remove(name);
+                of_voters.push(*history);
+            }
+        }
+        heard.retain(|(name, heard)| match heard {
+            _ if !self.replicas.contains(name) => true,
+            _ if of_voters.iter().any(|history| history.is_pending()) => false,
+            Heard::Cluster { history, .. } => !of_voters.iter().any(|it| it.differs(*history)),
+            Heard::Applicant(presence) => presence.has_data,
+            Heard::Silent | Heard::Newcomer => true,
+        });
     }
 
     /// `heard` has all other members of the flags, by name.
     pub fn hear(&mut self, heard: &[(String, Heard)]) -> Plan {
         let lacks_it =
             |heard: &Heard| matches!(heard, Heard::Cluster { members, .. } if self.applicant.among(members).is_none());
-        self.is_beside_cluster = heard.iter().any(|(_, heard)| lacks_it(heard));
-        for (_, heard) in heard {
+        let replica = heard.iter().map(|(name, _)| name).find(|name| self.replicas.contains(*name));
+        self.is_beside_cluster = replica.is_some() || heard.iter().any(|(_, heard)| lacks_it(heard));
+        // What only a replica has said counts for one survey, because a restore may follow.
+        self.is_replaced &= self.founds.is_none();
+        for (name, heard) in heard {
             let Heard::Cluster { cluster_id, members, .. } = heard else { continue };
             // The cluster's ID derives from its token, which members that were added later may lack.
             if self.founds == Some(*cluster_id) {
@@ -224,7 +262,7 @@ impl Search {
                 Some(own) if self.applicant.has_run(own) => {
                     self.applicant.stays_learner =
                         self.applicant.is_replica || own.is_learner && !is_to_be_promoted(*cluster_id, own);
-                    (self.is_replaced, self.founds) = (true, None);
+                    (self.is_replaced, self.founds) = (true, self.founds.filter(|_| self.replicas.contains(name)));
                 }
                 _ => {}
             }
@@ -232,6 +270,15 @@ impl Search {
         match plan(&self.applicant, self.founds, heard) {
             // A member that knows its cluster may also ask the peers that its flags do not name.
             Plan::Wait(_) if self.applicant.cluster_id != 0 => Plan::Apply,
+            Plan::Wait(_)
+                if let Some(url) = replica
+                    && !heard.iter().any(|(_, heard)| matches!(heard, Heard::Cluster { .. })) =>
+            {
+                Plan::Wait(format!(
+                    "the replica at {url} does not serve, but may have the cluster's data: start or `salvage` it, or \
+                     restore a backup; to begin anew, delete the replica and restart the voters"
+                ))
+            }
             plan => plan,
         }
     }
@@ -424,6 +471,11 @@ pub fn is_superseded(cluster_id: u64, own_history: History, own: &Member, heard:
 /// Whether `--force-new-cluster` is left over from the recovery that began this history.
 pub fn is_force_left_over(own: History, noted: &Peers, heard: &[Heard]) -> bool {
     own.recovery > 0 && does_majority_run(own, noted, heard)
+}
+
+/// Whether a member runs that was forced out of this history.
+pub fn does_successor_run(own: History, heard: &[Heard]) -> bool {
+    heard.iter().any(|heard| matches!(heard, Heard::Cluster { history, .. } if history.succeeds(own)))
 }
 
 /// Whether, with this member, a majority of the voters of its history runs. `heard` has the answers at the noted peer
