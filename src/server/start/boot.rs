@@ -78,14 +78,22 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
 
 /// `--force-new-cluster` would stop all other members, and they may have a quorum.
 async fn obeys_force(Repairs { config, files, dialer, .. }: &Repairs<'_>) -> Result<bool, Error> {
-    let history = files.history().filter(|it| it.recovery > 0 || config.replica);
-    let Some((history, noted)) = history.zip(files.peers()) else { return Ok(true) };
+    let Some((history, noted)) = files.history().zip(files.peers()) else { return Ok(true) };
     let heard = join_all(noted.peer_urls.chunks(1).map(|url| listen_to(dialer, url))).await;
     if rejoin::is_force_left_over(history, &noted, &heard) {
         warn!("ignored --force-new-cluster, as the recovered cluster has a quorum: remove the flag, or stop its peers");
         return Ok(false);
     }
-    if rejoin::does_majority_run(history, &noted, &heard) {
+    if rejoin::does_successor_run(history, &heard) {
+        let text = "--force-new-cluster forms a second cluster beside the recovered one: remove the flag and add \
+                    this member again on an empty directory, or stop the recovered cluster first";
+        // etcd and earlier releases obey at a voter, and scripts open copies of a directory that way.
+        if config.replica {
+            return Err(text.to_owned().into());
+        }
+        warn!("{text}");
+    }
+    if config.replica && rejoin::does_majority_run(history, &noted, &heard) {
         let text = "--force-new-cluster at this replica would stop its voters, and a majority of them runs: remove \
                     --force-new-cluster, or stop them first";
         return Err(text.to_owned().into());

@@ -18,7 +18,7 @@ use crate::util::wait::eventually;
 const LEFT_OUT: &str = "member/left-out";
 
 /// The voters come first.
-fn sites(voters: usize, replicas: usize, flags: &[&str]) -> Cluster {
+pub(super) fn sites(voters: usize, replicas: usize, flags: &[&str]) -> Cluster {
     let flags = [flags, &["--strict-reconfig-check=false", "--unsafe-no-fsync"]].concat();
     let mut cluster = Cluster::lockstep(voters, &flags);
     (0..replicas).for_each(|_| _ = add_learner(&mut cluster, &[&flags[..], &["--replica"]].concat()));
@@ -26,7 +26,7 @@ fn sites(voters: usize, replicas: usize, flags: &[&str]) -> Cluster {
     cluster
 }
 
-fn page(cluster: &Cluster, member: usize, path: &str) -> String {
+pub(super) fn page(cluster: &Cluster, member: usize, path: &str) -> String {
     eventually(path, || http_get(&cluster.members[member].client_url(), path)).1
 }
 
@@ -253,8 +253,14 @@ fn a_first_site_with_replicas_is_recovered_from_its_voter() {
     let said = eventually("the recovery", || at(&cluster, 2).attempt("cluster recover --yes"));
     assert!(said.contains("m0 is a cluster of its own") && said.contains("m2 stops"), "{said}");
 
+    let left_out = &mut cluster.members[2];
+    left_out.wait_end();
+    left_out.add_flags(&["--force-new-cluster"]);
+    left_out.spawn();
+    assert!(!left_out.wait_end().success() && left_out.log().contains("beside the recovered one"));
+    left_out.args_mut().retain(|flag| flag != "--force-new-cluster");
+
     // The recovered cluster is lost, too.
-    cluster.members[2].wait_end();
     cluster.members[0].kill();
     check_left_out(&mut cluster.members[2]);
     let said = Ctl::within(cluster.dir()).run("doctor --data-dir m2.etcd").stdout;
