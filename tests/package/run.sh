@@ -12,11 +12,11 @@ set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 programs=$here/../../target/debug suite=bookworm root='' released=''
 while [ $# -gt 0 ]; do
-    case ${1#--}=${2:?$1 needs a value} in
-    programs=*) programs=$2 ;;
-    suite=*) suite=$2 ;;
-    root=*) root=$2 ;;
-    released=*) released=$2 ;;
+    case ${1#--}=${2:-} in
+    programs=?*) programs=$2 ;;
+    suite=?*) suite=$2 ;;
+    root=?*) root=$2 ;;
+    released=?*) released=$2 ;;
     *) sed -n 's/^# *\(tests.*\)/Usage: \1/p' "$0" >&2; exit 2 ;;
     esac
     shift 2
