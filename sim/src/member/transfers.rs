@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use lockstep_core::member::driver::{ToConsensus, Turn};
+use lockstep_core::member::driver::{ToConsensus, Turn, unless_diverged};
 use lockstep_core::member::raft::{Input, SnapshotMeta};
 use lockstep_core::member::snapshot;
 use lockstep_core::mvcc::read::Revision;
@@ -64,6 +64,7 @@ impl SimMember {
 
     /// Receives a snapshot. It is written to the disk, in Lockstep's format, before consensus gets the message.
     pub(super) fn receive_snapshot(&mut self, mut message: Box<Message>) {
+        let commit = self.status().map_or(0, |status| status.commit);
         let Some(process) = &mut self.process else { return };
         let sender = message.from();
         let body = message.snapshot.as_mut().and_then(|snapshot| snapshot.data.take()).unwrap_or_default();
@@ -71,9 +72,13 @@ impl SimMember {
             true => turn.transfer(message, &mut &body[..]),
             false => turn.store(message, &body, body.len() as u64, None),
         });
+        let own = &process.view;
+        let compare = |it| if self.has_replica_flag { unless_diverged(it, own, commit) } else { Ok(Some(it)) };
+        let received = received.map(|stored| stored.and_then(compare));
         let ok = matches!(received, Some(Ok(_)));
         match received {
-            Some(Ok(received)) => process.to_consensus.push(ToConsensus::Snapshot(received)),
+            Some(Ok(Some(received))) => process.to_consensus.push(ToConsensus::Snapshot(received)),
+            Some(Ok(None)) => return self.die("the snapshot lacks writes that this replica has".to_owned()),
             Some(Err(error)) if self.disk.crashed() => return self.die(error.to_string()),
             Some(Err(_)) | None => sometimes!("received snapshot could not be taken"),
         }

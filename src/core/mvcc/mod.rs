@@ -37,6 +37,7 @@ mod hash;
 mod index;
 mod key_index;
 mod layout;
+mod lineage;
 mod lost;
 mod mended;
 mod overlay;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use lockstep_core::ETCD_VERSION;
+use lockstep_core::member::driver::unless_diverged;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::corruption::Landmark;
 use lockstep_core::member::lease::serve::Unable;
@@ -21,7 +22,7 @@ use super::guard::GuardDriver;
 use super::reconfigure::Reconfigure;
 use crate::jobs::corruption;
 use crate::node::snapshots::Snapshots;
-use crate::node::threads::Mailbox;
+use crate::node::threads::{Fatal, Mailbox};
 use crate::node::{Clearance, Node};
 use crate::peer::{self, LeaseAnswer, LeaseQuestion, PromoteAnswer};
 use crate::pool::blocking::run_blocking;
@@ -37,6 +38,7 @@ pub(crate) struct PeerHandler {
     reconfigure: std::sync::OnceLock<Weak<Reconfigure>>,
     pub guard: Arc<GuardDriver>,
     snapshots: Arc<Snapshots>,
+    stop_diverged: Fatal,
 }
 
 /// The time limit for a peer to return its version.
@@ -48,9 +50,10 @@ impl PeerHandler {
         log: wal::Reader,
         snapshots: Arc<Snapshots>,
         guard: Arc<GuardDriver>,
+        stop_diverged: Fatal,
     ) -> PeerHandler {
         let (node, reconfigure) = (std::sync::OnceLock::new(), std::sync::OnceLock::new());
-        PeerHandler { mailbox, node, log, reconfigure, guard, snapshots }
+        PeerHandler { mailbox, node, log, reconfigure, guard, snapshots, stop_diverged }
     }
 
     pub(crate) fn set_node(&self, node: Arc<Node>) {
@@ -181,8 +184,22 @@ impl peer::Handler for PeerHandler {
             let Some(message) = self.guard.admit_one(message) else {
                 return Err("refusing raft messages until a peer confirms that this member never ran before".into());
             };
-            let mailbox = self.mailbox.clone();
-            self.snapshots.receive(message, body, move |received| mailbox.snapshot(received)).await
+            let node = self.node.get().ok_or(NOT_STARTED)?.clone();
+            let (mailbox, stop_diverged) = (self.mailbox.clone(), self.stop_diverged.clone());
+            let hand_over = move |received| {
+                // A replica that applies its log again may not have reached its own addition.
+                let lacks_vote = replica::lacks_vote(&node.membership(), node.member_id);
+                let accepted = match node.cluster.has_replica_flag && lacks_vote {
+                    true => unless_diverged(received, &node.newest(Clearance::MEMBER), node.status().commit)?,
+                    false => Some(received),
+                };
+                match accepted {
+                    Some(received) => mailbox.snapshot(received),
+                    None => stop_diverged(corruption::REPLICA_DIFFERS.to_owned()),
+                }
+                Ok(())
+            };
+            self.snapshots.receive(message, body, hand_over).await
         })
     }
 

@@ -25,7 +25,7 @@ use crate::node::{Clearance, Node};
 use crate::peer::{HashError, PeerHash, Peers};
 use crate::pool::blocking::run_blocking;
 
-pub(super) const REPLICA_DIFFERS: &str = "the data of this replica differs from that of the voters. Either its store \
+pub(crate) const REPLICA_DIFFERS: &str = "the data of this replica differs from that of the voters. Either its store \
     is corrupt, or they have lost acknowledged writes, as after a start from an old copy. Keep this directory, which \
     may have these writes";
 

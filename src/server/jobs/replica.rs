@@ -23,8 +23,8 @@ use crate::pool::blocking::run_blocking;
 const CHECK_REST: u32 = 10;
 /// The time for a voter to hash a large store.
 const HASH_LIMIT: Duration = Duration::from_secs(120);
-const UNCHECKED: &str = "this replica has the voters' data now, but its former data could not be compared, as after a \
-                         snapshot. If the voters have returned to old copies, the writes since then are lost here, too";
+const UNCHECKED: &str = "this replica has the voters' data now, but its former log could not be compared, as after a \
+                         snapshot. If the voters have returned to old copies, writes since then may be lost here, too";
 
 /// Call this once the member has published its attributes. Runs until the member stops.
 pub(crate) async fn keep_role(node: Arc<Node>, name: String, client_urls: Vec<String>) {

@@ -69,14 +69,14 @@ impl Snapshots {
         &self,
         message: Message,
         body: Chunks,
-        hand_over: impl FnOnce(Received) + Send + 'static,
+        hand_over: impl FnOnce(Received) -> io::Result<()> + Send + 'static,
     ) -> Result<(), String> {
         let index = SnapshotMeta::of(&message).ok_or("the message has no snapshot metadata")?.index;
         let turn = self.driver.take_turn().ok_or("another snapshot is being received")?;
         let disk = self.driver.disk().clone();
         let metrics = self.metrics.clone();
         let took =
-            tokio::task::spawn_blocking(move || take(&*disk, &metrics, turn, index, message, body).map(hand_over));
+            tokio::task::spawn_blocking(move || take(&*disk, &metrics, turn, index, message, body).and_then(hand_over));
         let took = took.await.unwrap_or_else(|error| Err(io::Error::other(error.to_string())));
         took.map_err(|error| format!("receiving the snapshot of entry {index}: {error}"))
     }

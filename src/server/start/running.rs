@@ -197,7 +197,13 @@ impl Running {
             clock,
             excluded,
         );
-        let handler = Arc::new(PeerHandler::new(mailbox, log.clone(), snapshots, guard));
+        let (own_files, stop) = (files.clone(), fatal("fatal: shutting down, this member must not serve its data"));
+        // A repair of the store would keep the log, which may differ too, and give up what may be the last copy.
+        let stop_diverged: threads::Fatal = Arc::new(move |reason: String| {
+            note_divergence(&own_files, &reason);
+            stop(reason);
+        });
+        let handler = Arc::new(PeerHandler::new(mailbox, log.clone(), snapshots, guard, stop_diverged.clone()));
         handler.set_node(node.clone());
         let transport = peer::Transport::new(
             peer::Config {
@@ -257,12 +263,6 @@ impl Running {
                 store_path: config.db_path(),
             };
             Archiving::start(setup, bucket, node.clone(), log, (config.election_ms, random_seed()))
-        });
-        let (own_files, stop) = (files.clone(), fatal("fatal: shutting down, this member must not serve its data"));
-        // A repair of the store would keep the log, which may differ too, and give up what may be the last copy.
-        let stop_diverged = Arc::new(move |reason: String| {
-            note_divergence(&own_files, &reason);
-            stop(reason);
         });
         let restart = matches!(owner, Owner::Process).then_some(restart);
         Running {

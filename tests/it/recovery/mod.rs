@@ -5,6 +5,7 @@ pub mod archive;
 pub mod backups;
 pub mod doctor;
 pub mod drill;
+pub mod last_copy;
 pub mod one_command;
 pub mod recover;
 pub mod repair;

@@ -34,7 +34,7 @@ pub use self::consensus::{ConsensusStage, Failover};
 pub use self::log::LogStage;
 pub use self::messages::{Job, Notice, Output, ToApply, ToBackend, ToConsensus, ToLog};
 pub use self::reads::{Confirmed, WaitingReads};
-pub use self::snapshots::{Received, Refused, Snapshots, Turn};
+pub use self::snapshots::{Received, Refused, Snapshots, Turn, unless_diverged};
 use super::boot::Booted;
 
 /// The stages of a member.

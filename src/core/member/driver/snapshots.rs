@@ -14,7 +14,7 @@ use crate::interop::ReadAt;
 use crate::interop::v2_store::V2Store;
 use crate::member::raft::SnapshotMeta;
 use crate::member::snapshot;
-use crate::mvcc::read::Revision;
+use crate::mvcc::read::{Read, Revision};
 use crate::mvcc::transfer::{Failure, Receiver};
 use crate::mvcc::{self, Backend, Store, View};
 use crate::ports::disk::Disk;
@@ -149,6 +149,26 @@ impl Refused {
     pub fn remove(self) -> io::Result<()> {
         snapshot::discard(&*self.turn.snapshots.disk, self.index)
     }
+}
+
+/// For a replica, whose store `own` may be the last copy of writes that the voters have lost. Removes a snapshot that
+/// lacks such writes, and returns `None`: the replica must stop. `commit` is the commit index of its log.
+pub fn unless_diverged(received: Received, own: &View, commit: u64) -> io::Result<Option<Received>> {
+    let Snapshots { disk, store, .. } = &*received.turn.snapshots;
+    let may_follow = match own.applied_index() {
+        applied if applied.max(commit) >= received.index => Ok(true),
+        applied if applied < commit => Err(io::Error::other("this replica is still applying its own log")),
+        _ if own.rev() <= 1 => Ok(true),
+        _ => Store::open_lazily(disk.clone(), &snapshot::path(received.index), *store)
+            // An unreadable row proves nothing, and the snapshot repairs it.
+            .map(|(store, _backend)| store.view().may_follow(own).unwrap_or(true))
+            .map_err(io::Error::other),
+    };
+    if !matches!(may_follow, Ok(true)) {
+        // If this fails, the next start removes the file.
+        let _ = snapshot::discard(&**disk, received.index);
+    }
+    Ok(may_follow?.then_some(received))
 }
 
 fn meta_of(message: &Message) -> io::Result<SnapshotMeta> {
