@@ -51,6 +51,7 @@ struct Transfer {
 impl Component for Store {
     const NAME: &str = "store";
     const FIXED_SEEDS: u64 = 120;
+    const REGRESSIONS: &[u64] = &[351_617_967];
     const MOST_STEPS: u64 = 40;
     const OPERATIONS: &[Operation<Store>] = &[
         ("write", 12, Store::write),
@@ -362,12 +363,21 @@ impl Store {
             check::view(&view, &self.model, random).expect("a mended store");
         }
         if view.is_mended() {
-            if random.permille(600) {
+            let compacts = random.permille(600);
+            if compacts {
                 self.write(random);
                 self.compact(random);
                 self.commit_all();
             }
-            self.defragment(u64::MAX).expect("a rewrite");
+            while let Err(error) = self.defragment(u64::MAX) {
+                // A gap begins after a row. Once a compaction has deleted that row, a scan fails before the gap, and
+                // cannot know which page it has met. The next round must get past it with the copies that it has.
+                assert!(compacts, "{error}");
+                self.settle();
+                let mut lost = self.view().lost_rows().expect("the same page");
+                assert!(lost.wanted().next().is_none() && lost.accept(Vec::new()) > 0, "{error}");
+                assert_eq!(self.view().review_damage(), None);
+            }
             assert!(!self.view().is_mended() && !is_damaged(&self.view(), random));
             reached("mended store rewritten");
         }
