@@ -1,6 +1,5 @@
 //! What clients that require a leader see. The checker `no-leader` judges the times in each of these runs.
 
-use lockstep_core::mutation::COMPILED_IN;
 use lockstep_sim::knobs::{Knobs, Profile};
 use lockstep_sim::runner;
 use lockstep_sim::scenario::Scenario;
@@ -29,15 +28,15 @@ fn no_leader_is_said_only_after_its_time() {
 
 #[test]
 fn the_checker_objects_in_both_directions() {
+    if lockstep_testing::skip::lacks_deliberate_bugs() {
+        return;
+    }
     for (lines, place) in [
         ("no-leader-at-once\n2s kill 1 for 1s", "watch ended too early"),
         ("no-leader-at-once\n2s isolate 2 for 7s\n3.5s client 1 at 2 put k v", "request refused too early"),
         ("leaderless-watch-stays\n2s isolate 1 for 7s", "watch stays without a leader"),
         ("no-check-quorum\n2s isolate 1 for 7s", "cut-off member keeps its leader"),
     ] {
-        if !COMPILED_IN {
-            return lockstep_testing::skip::skip("this build has no deliberate bugs");
-        }
         runner::fresh(|| {
             let scenario = Scenario::parse(&scenario(&format!("mutation {lines}"))).unwrap();
             let verdict = run(Script::Scenario(scenario), Options::default()).verdict;

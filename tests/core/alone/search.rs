@@ -11,7 +11,7 @@ use std::sync::Once;
 use lockstep_core::mutation::{self, Mutation};
 use lockstep_core::{marks, tunable};
 use lockstep_sim::random::{Purpose, Random};
-use lockstep_testing::skip::skip;
+use lockstep_testing::skip::lacks_deliberate_bugs;
 use lockstep_testing::soak;
 
 const SEEDS_VARIABLE: &str = "LOCKSTEP_ALONE_SEEDS";
@@ -85,8 +85,8 @@ pub fn equals_its_model<C: Component>() {
 }
 
 pub fn finds_its_mutants<C: Component>() {
-    if !mutation::COMPILED_IN {
-        return skip("this build has no deliberate bugs (give make TEST_FEATURES=simulation)");
+    if lacks_deliberate_bugs() {
+        return;
     }
     let survives = |mutant: &&Mutation| {
         mutation::set(Some(**mutant));

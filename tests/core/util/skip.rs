@@ -55,3 +55,13 @@ fn report(reason: &str) {
         file.and_then(|mut file| file.write_all(line.as_bytes())).expect("the file of LOCKSTEP_SKIPS is writable");
     }
 }
+
+/// Skips the test if so. In the first tier this fails in any build, because CI has only the one with these bugs.
+pub fn lacks_deliberate_bugs() -> bool {
+    not_in_first_tier("it needs the deliberate bugs");
+    let lacks = !lockstep_core::mutation::COMPILED_IN;
+    if lacks {
+        skip("this build has no deliberate bugs (give make TEST_FEATURES=simulation)");
+    }
+    lacks
+}
