@@ -208,7 +208,7 @@ fn long_linear_executions_pass_in_few_steps() {
 #[test]
 fn agrees_with_every_order() {
     let (mut linear, mut not) = (0, 0);
-    for seed in soak::seeds(6_000, 30_000) {
+    for seed in soak::seeds(6_000, 30_000).chain([2_558_514_817]) {
         let draw = Draw::tiny(seed);
         compare(seed, &draw, &draw.history);
         let mut changed = draw.history.clone();
@@ -565,7 +565,8 @@ fn corrupt(history: &mut [Asked], random: &mut Random) {
     }
 }
 
-/// The number of groups of keys. An operation that names several keys joins them into one group. Ranges are ignored.
+/// The number of groups of keys. An operation that names several keys joins them into one group. A range counts only
+/// if it covers none of these keys, and is then a group of its own.
 fn groups(history: &[Asked]) -> usize {
     let keys_of = |operation: &Operation| -> Vec<String> {
         match operation {
@@ -586,7 +587,11 @@ fn groups(history: &[Asked]) -> usize {
         groups = apart;
         groups.push(joined.into_iter().flatten().chain(keys).collect());
     }
-    groups.iter().filter(|group| !group.is_empty()).count()
+    let is_apart = |asked: &&Asked| match &asked.operation {
+        Operation::Range { key, end, .. } => !groups.iter().flatten().any(|named| (key..end).contains(&named)),
+        _ => false,
+    };
+    groups.iter().filter(|group| !group.is_empty()).count() + history.iter().filter(is_apart).count()
 }
 
 fn print(history: &[Asked]) -> String {
