@@ -219,6 +219,7 @@ fn counters_count_as_in_etcd() {
     let ours = Cluster::lockstep(1, &[]);
     let compacted = "etcd_debugging_mvcc_db_compaction_keys_total";
     let ended = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count";
+    let ended_at = "etcd_debugging_mvcc_db_compaction_last";
     let pages = [etcd, ours].map(|cluster| {
         let client = cluster.client(0);
         let url = cluster.members[0].client_url();
@@ -239,7 +240,8 @@ fn counters_count_as_in_etcd() {
         client.hash_kv(pb::HashKvRequest::default()).expect("a hash");
         client.compact(pb::CompactionRequest { revision: 53, physical: true }).expect("a compaction");
         let after = Page::when(&url, "the compaction", |page| {
-            page.value(compacted) > before.value(compacted) && page.value(ended) > before.value(ended)
+            // A scrape reads one metric after the other.
+            [compacted, ended, ended_at].iter().all(|sample| page.value(sample) > before.value(sample))
         });
         (before, after)
     });
@@ -275,7 +277,7 @@ fn counters_count_as_in_etcd() {
     }
     let written = "etcd_disk_wal_write_bytes_total";
     assert!(ours.1.value(written) > ours.0.value(written));
-    let last = |(_, after): &(Page, Page)| after.value("etcd_debugging_mvcc_db_compaction_last");
+    let last = |(_, after): &(Page, Page)| after.value(ended_at);
     assert!((last(ours) - last(theirs)).abs() < 60.0, "{} and {}", last(ours), last(theirs));
 }
 
