@@ -7,7 +7,7 @@ use lockstep_sim::program::main_with;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::util::skip::{skip, soak_only};
+use crate::util::skip::{lacks_deliberate_bugs, soak_only};
 use crate::util::soak;
 
 /// Arguments that are refused, and a part of the one-line error. `$DIR` is the test's own directory.
@@ -253,14 +253,14 @@ fn a_scenario_is_visualized() {
 /// shrunk, and replayed again. Other builds refuse the commands that need these bugs.
 #[test]
 fn a_failure_is_saved_and_shrunk() {
-    if !lockstep::mutation::COMPILED_IN {
+    if lacks_deliberate_bugs() {
         let done = program("mutants");
         assert_eq!(done.code, 2, "{done:?}");
         assert!(done.err.contains("`make sim-build` makes one that"), "{done:?}");
         // Marks count in every build. Two seeds are too few for the required ones.
         let done = program("coverage --seeds 1..2");
         assert!(done.code == 1 && done.out.contains("hits   seeds  mark\n"), "{done:?}");
-        return skip("this build has no deliberate bugs (give make TEST_FEATURES=simulation)");
+        return;
     }
     let folder = folder();
     let dir = folder.path().display();
