@@ -30,7 +30,8 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use super::identity::{
-    X_ETCD_CLUSTER_ID, X_PEER_URLS, X_RAFT_TO, X_SERVER_FROM, X_SERVER_VERSION, hex, parse_hex, release, text,
+    X_ETCD_CLUSTER_ID, X_PEER_URLS, X_RAFT_TO, X_SERVER_FROM, X_SERVER_VERSION, hex, hex_value, parse_hex, release,
+    text,
 };
 use super::outbox::StreamKind;
 use super::snapshot::{self, Chunks, Failure};
@@ -151,7 +152,11 @@ async fn route(shared: Arc<Shared>, request: Request<Incoming>, remote: &str) ->
         },
         "/members" => match only(Method::GET, request.method()) {
             Err(answer) => *answer,
-            Ok(()) => with_cluster_id(&shared, Answer::ok("application/json", shared.handler.members_json())),
+            Ok(()) => {
+                let mut answer = Answer::ok("application/json", shared.handler.members_json());
+                answer.headers_mut().insert(X_SERVER_FROM, hex_value(shared.identity.member_id));
+                with_cluster_id(&shared, answer)
+            }
         },
         path if path.starts_with(promote::PREFIX) => promote::serve(&shared, request).await,
         path if path.starts_with(promote::PROGRESS_PREFIX) => promote::serve_progress(&shared, request).await,

@@ -22,6 +22,7 @@ use hyper_util::rt::TokioIo;
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::guard::Local;
+use lockstep_core::member::membership::history::History;
 use lockstep_core::member::repair::departure::Report;
 use lockstep_core::member::repair::helper::{Declined, Help};
 use lockstep_core::member::repair::patient::LISTEN_LIMIT_MS;
@@ -168,6 +169,20 @@ pub(crate) async fn listen_to(dialer: &Dialer, urls: &[String]) -> Heard {
         }
     }
     Heard::Silent
+}
+
+/// The members that `member` knows, if it runs at its URLs with this history. An etcd or an earlier release does not
+/// tell which member it is.
+pub(crate) async fn known_to(dialer: &Dialer, member: &Member, history: History) -> Option<Vec<Member>> {
+    for url in member.peer_urls.iter().filter_map(|url| url.parse::<PeerUrl>().ok()) {
+        if let Ok((headers, body)) = get(dialer, &url, "/members", LOOK_LIMIT).await
+            && text(&headers, &X_SERVER_FROM).and_then(parse_hex) == Some(member.id)
+            && !border::history_in(&headers).differs(history)
+        {
+            return serde_json::from_slice(&body).ok();
+        }
+    }
+    None
 }
 
 /// The report at the first of a member's URLs that answers. An etcd or an earlier release counts as `assumed`.

@@ -16,6 +16,7 @@ use lockstep_core::ports::dice::SeededDice;
 use lockstep_core::ports::disk::Disk;
 use lockstep_core::{ETCD_VERSION, VERSION, mvcc, wal};
 use lockstep_host::net::dialer::Dialer;
+use lockstep_host::net::url::strings;
 use tracing::{info, warn};
 
 use super::disks::Disks;
@@ -25,7 +26,7 @@ use crate::cluster::guard::ask_peers;
 use crate::config::Config;
 use crate::discovery::{self, Error};
 use crate::jobs::{corruption, mend, versions};
-use crate::peer::repair::listen_to;
+use crate::peer::repair::{known_to, listen_to};
 use crate::peer::{self, RemoteMember};
 
 /// The memory for recent log entries, from which followers that lag slightly are served. Others are served from the
@@ -61,7 +62,12 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
                 forget_left_out(repairs).await?;
                 return forget_note(repairs).await.map(|()| Some(started));
             }
-            Ok(started) => return Ok(Some(started)),
+            Ok(started) => {
+                let Some(damage) = check_for_clone(repairs, &started.0).await? else { return Ok(Some(started)) };
+                drop(started);
+                repairs.repair(damage, Symptom::OldCopy).await?;
+                continue;
+            }
             Err(error) => error,
         };
         let is_wanted = config.auto_rejoin && !forces && files.is_new_incarnation(&config.rejoin_incarnation);
@@ -99,6 +105,30 @@ async fn obeys_force(Repairs { config, files, dialer, .. }: &Repairs<'_>) -> Res
         return Err(text.to_owned().into());
     }
     Ok(true)
+}
+
+/// Two processes with one ID could vote twice, and acknowledge entries for each other. A clone in the place of another
+/// member counts as that member's damage. Any other clone is refused, unless it is of a single member, and stays alone.
+async fn check_for_clone(
+    Repairs { config, files, dialer, .. }: &Repairs<'_>,
+    booted: &Booted,
+) -> Result<Option<Damage>, Error> {
+    let (membership, urls) = (booted.applier.membership(), strings(&config.initial_advertise_peer_urls));
+    let is_advertised = |member: &Member| member.peer_urls.iter().any(|url| urls.contains(url));
+    // After `member update`, the URLs alone may differ. Such a member would only wait for its own listener.
+    let own = membership.member(booted.member_id).filter(|own| own.name != config.name && !is_advertised(own));
+    let Some(own) = own else { return Ok(None) };
+    // A copy that was forced into a cluster of its own has noted that before its store has it.
+    let history = files.history().unwrap_or(membership.history());
+    let Some(known) = known_to(dialer, own, history).await else { return Ok(None) };
+    let reason = format!("--data-dir is a copy of member {:x}, which runs at {}", own.id, own.peer_urls.join(","));
+    if known.iter().any(|member| member.id != own.id && is_advertised(member)) {
+        return Ok(Some(Damage { part: Part::Log, reason, is_old_copy: true }));
+    }
+    if membership.members().count() > 1 || config.replica {
+        return Err(with_doctor(format!("{reason}: a new member needs an empty directory")).into());
+    }
+    Ok(None)
 }
 
 /// Acts on the note that the last process has left about damage.

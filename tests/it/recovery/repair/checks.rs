@@ -72,6 +72,43 @@ fn an_old_copy_stays_out_although_nobody_tells_it_again() {
     assert!(!member.data_dir.join("member/damage.json").exists());
 }
 
+/// No leader can show that this copy is old.
+#[test]
+fn a_cloned_disk_does_not_start_beside_its_original() {
+    let mut cluster = Cluster::lockstep(3, &[]);
+    cluster.members.iter_mut().for_each(|member| _ = member.terminate());
+    wipe(&mut cluster.members[2]);
+    copy_dir(&cluster.members[0].data_dir, &cluster.members[2].data_dir);
+    cluster.members[0].spawn();
+    let url = cluster.members[0].peer_url();
+    eventually("the original runs", || http_get(&url, "/members").is_some_and(|(code, _)| code == 200));
+    cluster.members[2].spawn();
+    assert_eq!(cluster.members[2].wait_end().code(), Some(1));
+    assert!(cluster.members[2].log().contains("--data-dir is a copy of member"));
+    // As on etcd, wrong flags alone do not matter to a member with data.
+    let flag = format!("--initial-advertise-peer-urls={}", cluster.members[2].peer_url());
+    cluster.members[1].add_flags(&["--name=m2", &flag]);
+    cluster.members[1].restart();
+    cluster.set(1, "key", "");
+}
+
+#[test]
+fn a_cloned_disk_rejoins_only_in_the_place_of_a_member() {
+    let (mut cluster, _) = filled(&[REJOIN, LAX]);
+    let (id, unlisted) = (cluster.member_id(0), cluster.newcomer(&[0, 1, 2], &[REJOIN]));
+    cluster.members[0].terminate();
+    wipe(&mut cluster.members[2]);
+    for i in [2, unlisted] {
+        copy_dir(&cluster.members[0].data_dir, &cluster.members[i].data_dir);
+    }
+    cluster.members[0].restart();
+    cluster.members[unlisted].spawn();
+    assert_eq!(cluster.members[unlisted].wait_end().code(), Some(1));
+    assert!(cluster.members[unlisted].log().contains("a new member needs an empty directory"));
+    cluster.members[2].restart();
+    assert_eq!([0, 2].map(|i| cluster.member_id(i) == id), [true, false]);
+}
+
 /// The leader of a later term cannot show that the copy is old, but still remembers the member's boot epoch.
 #[test]
 fn an_old_copy_that_catches_up_unnoticed_serves() {
