@@ -3,8 +3,8 @@
 //! * **Not too early.** A member says `no leader` only after E without one, after it has stepped down, or before its
 //!   first leader. It ends open watches only after 3 E, or when it lags by 2 E.
 //! * **Not too late.** Without a leader, it holds no request for more than E, and keeps no watch for more than 3 E.
-//!   A member that is cut off has no leader after 2 E; if it has led, it then holds no request at all. One that lags
-//!   by 5 E keeps no watch.
+//!   A member that is cut off has no leader after 2 E; if it has failed its quorum check as the leader, it then holds
+//!   no request at all. One that lags by 5 E keeps no watch.
 //!
 //! Members count ticks, so a time in which one is paused or has a wrong clock is not judged.
 //!
@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::replica;
 use lockstep_core::member::raft::{Role, Status};
+use lockstep_proto::raftpb::MessageType;
 
 use super::{Checker, Objection, PerMember, Seen, WatchEvent, object};
 use crate::facts::Fact;
@@ -47,6 +48,8 @@ struct Member {
     led_us: Option<u64>,
     /// Since when it has certainly had no leader, and a steady clock.
     leaderless_us: u64,
+    /// When it last asked a successor to campaign.
+    yielded_us: u64,
     /// Since when it has been healthy, and cut off.
     alone_us: u64,
     /// When it was last faulty, and until when it may take itself for behind.
@@ -121,7 +124,7 @@ impl NoLeader {
             return object("cut-off member keeps its leader", format!("cut off since {} ms", member.alone_us / 1_000));
         }
         let from_us = if condition == Condition::Faulty { now_us } else { member.leaderless_us.max(member.faulty_us) };
-        let has_lost_quorum = member.led_us.is_none() && member.alone_us < member.leaderless_us;
+        let has_lost_quorum = member.led_us.is_none() && member.alone_us.max(member.yielded_us) < member.leaderless_us;
         let hold_us = if has_lost_quorum { 0 } else { election_us + 2 * slack_us };
         for (place, open, bound_us) in [
             ("request waits for a leader too long", &member.held, hold_us),
@@ -173,6 +176,9 @@ impl Checker for NoLeader {
             }
             Seen::Stepped { status, voters } => {
                 return self.stepped(now_us, *status, voters).map_err(|it| it.at(status.id));
+            }
+            Seen::Sent { message, .. } if message.r#type() == MessageType::MsgTimeoutNow => {
+                self.members.of(message.from()).yielded_us = now_us;
             }
             Seen::Within { member, fact: &Fact::Straggler { until_us } } => {
                 self.members.of(member).alone_us = until_us.max(self.members.of(member).alone_us);
