@@ -27,14 +27,14 @@ use crate::knobs::{Knobs, Profile};
 use crate::report::Verdict;
 use crate::scenario::{Scenario, What};
 use crate::words::print_time;
-use crate::world::{OPERATORS, Options};
+use crate::world::{OPERATORS, Options, SUBJECTS};
 
 /// If at most this many kinds of fault trigger a mutant, all of them are enabled in every seed. If there are more,
 /// each seed enables only the kinds of fault that it draws.
 const FEW_TRIGGERS: usize = 3;
-/// The fraction of a mutant's time in which a failure must be found. The rest is for shrinking the failing run, and
-/// for running the same seeds twice more: without the bug, and without the faults that trigger it.
-const HUNT_SHARE: f64 = 0.4;
+/// The fraction of a mutant's time in which a failure must be found. The rest is for shrinking the failing run, which
+/// takes all the time that it gets, and does not change the verdict.
+const HUNT_SHARE: f64 = 0.9;
 /// The total number of attempts is at most this many times the number of mutants. A mutant gets another attempt if
 /// its last one ran out of time before a failure was found, and if more than [`LEAST_SHARE`] is left of the budget
 /// for all mutants.
@@ -42,7 +42,7 @@ const TURNS: usize = 4;
 const LEAST_SHARE: Duration = Duration::from_secs(5);
 const SHRINK_AT_MOST: Duration = Duration::from_secs(20);
 /// Mutants that need lines which few seeds draw. Each is tested with a scenario, whose timing the seeds vary.
-const SCRIPTED: [(Mutant, &str); 8] = [
+const SCRIPTED: [(Mutant, &str); 10] = [
     (Mutant::ChainNeverRead, LOST_OBJECTS),
     (Mutant::PrunedUnverified, LOST_OBJECTS),
     (Mutant::ConflictTakenForSuccess, LOST_OBJECTS),
@@ -51,8 +51,15 @@ const SCRIPTED: [(Mutant, &str); 8] = [
     (Mutant::ReplicaConfirmsRead, include_str!("../../scenarios/replica-beside-old-leader.scenario")),
     (Mutant::LeaderLeavesAtOnce, include_str!("../../scenarios/removed-leader-is-needed.scenario")),
     (Mutant::OldPreVoteIgnored, include_str!("../../../docs/gallery/etcd-8501.scenario")),
+    (Mutant::WipedMemberUnguarded, include_str!("../../scenarios/wiped-member.scenario")),
+    (Mutant::DamagedMembersSuffice, DAMAGED_STAY),
 ];
+/// Mutants that long runs seldom expose, each with the subject of its episodes.
+const IN_EPISODES: [(Mutant, &str); 2] =
+    [(Mutant::DetourNeverTried, "relays"), (Mutant::RelayOverloadsLink, "narrow-relays")];
 const LOST_OBJECTS: &str = include_str!("../../scenarios/bucket-loses-objects.scenario");
+const DAMAGED_STAY: &str =
+    "members 3\nuntil 30s\ndefaults server\nknob spares 2\n3s operator damage-values 3,1\n5s operator retain 3,1\n";
 const BEGIN: &str = "<!-- begin: lockstep-sim mutants --table -->";
 const END: &str = "<!-- end: lockstep-sim mutants --table -->";
 
@@ -249,13 +256,16 @@ pub(super) fn guided(until_ms: u64, mutation: Mutant, seed: u64) -> Source {
 pub(super) fn scripted(mutation: Mutant, seed: u64, without: &[&str]) -> Option<Source> {
     let (_, text) = SCRIPTED.iter().find(|(scripted, _)| *scripted == mutation)?;
     let mut scenario = Scenario::parse(text).expect("a shipped scenario parses");
-    scenario.knobs.draw_seed = seed;
+    (scenario.knobs.draw_seed, scenario.knobs.named_checkers_only) = (seed, 1);
     scenario.events.retain(|event| !matches!(&event.what, What::Fault(fault) if without.contains(&fault.kind())));
     Some(Source::Text(scenario.to_string()))
 }
 
 /// The knobs of the cluster in which this seed tests the mutant.
 fn guided_knobs(until_ms: u64, mutation: Mutant, seed: u64) -> Knobs {
+    if let Some(subject) = SUBJECTS.iter().find(|subject| IN_EPISODES.contains(&(mutation, subject.name))) {
+        return Knobs { named_checkers_only: 1, ..subject.draw(seed, mutation.members()) };
+    }
     let mut knobs = match mutation.trigger() == [operator::KIND.name] {
         true => OPERATORS.draw(seed, mutation.members()),
         false => Knobs::draw(seed, mutation.members(), super::options::whole_ms(until_ms), Profile::Swarm),
