@@ -23,6 +23,7 @@ const INTERVAL: Duration = Duration::from_millis(1);
 
 pub fn flood(plan: &Plan, side: &Side, members: usize) -> Result<Figures, String> {
     let cluster = plan.start(side, members)?;
+    usage::await_calm_disk(cluster.dir())?;
     let endpoints = &cluster.endpoints();
     let has_tenants = change(endpoints, Action::Add, 100, 0)?;
     let quiet = || {

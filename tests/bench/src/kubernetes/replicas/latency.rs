@@ -41,6 +41,7 @@ pub fn table(plan: &Plan) -> Result<bool, String> {
 fn rows(plan: &Plan, load: Load, cases: &[Replica]) -> Result<bool, String> {
     let traffic = load.traffic(plan);
     let mut sites = Sites::with_relays(plan, &traffic)?;
+    usage::await_calm_disk(sites.cluster.dir())?;
     let mut measured = Vec::from_iter(cases.iter().map(|_| Vec::new()));
     for round in 0..plan.rounds.unwrap_or(5) {
         for at in (round..round + cases.len()).map(|turn| turn % cases.len()) {
