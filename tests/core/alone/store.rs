@@ -44,14 +44,14 @@ struct Store {
 struct Transfer {
     disk: MemDisk,
     receiver: Receiver,
-    /// A restart has lost changes that the receiver may have got.
+    /// A restart has lost writes or a compaction that the receiver may have got.
     is_of_other_history: bool,
 }
 
 impl Component for Store {
     const NAME: &str = "store";
     const FIXED_SEEDS: u64 = 120;
-    const REGRESSIONS: &[u64] = &[351_617_967];
+    const REGRESSIONS: &[u64] = &[351_617_967, 736_406_336];
     const MOST_STEPS: u64 = 40;
     const OPERATIONS: &[Operation<Store>] = &[
         ("write", 12, Store::write),
@@ -284,9 +284,10 @@ impl Store {
             assert!(opened.is_ok_and(|(_store, mut backend)| backend.keep().is_ok()) || disk.crashed());
             faults::cut_power(&disk, random);
         }
-        let revision = self.model.rev;
+        let (revision, compacted) = (self.model.rev, self.model.compact_rev);
         self.start_on(disk, &known, random);
-        self.broken.iter_mut().for_each(|transfer| transfer.is_of_other_history |= self.model.rev < revision);
+        let has_lost = self.model.rev < revision || self.model.compact_rev < compacted;
+        self.broken.iter_mut().for_each(|transfer| transfer.is_of_other_history |= has_lost);
     }
 
     /// The store on this disk must be that of one of these batches.
