@@ -126,8 +126,10 @@ async fn check_for_clone(
         return Ok(Some(Damage { part: Part::Log, reason, is_old_copy: true }));
     }
     if membership.members().count() > 1 || config.replica {
-        return Err(with_doctor(format!("{reason}: a new member needs an empty directory")).into());
+        let way = "a new member needs an empty directory; to move a member, stop its old process first";
+        return Err(with_doctor(format!("{reason}: {way}")).into());
     }
+    warn!(%reason, "this member serves as a second cluster; to join the first, start it on an empty directory");
     Ok(None)
 }
 

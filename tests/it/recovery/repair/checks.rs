@@ -109,6 +109,16 @@ fn a_cloned_disk_rejoins_only_in_the_place_of_a_member() {
     assert_eq!([0, 2].map(|i| cluster.member_id(i) == id), [true, false]);
 }
 
+#[test]
+fn a_clone_of_a_single_member_warns_that_it_stays_alone() {
+    let mut cluster = Cluster::lockstep(1, &[]);
+    let clone = cluster.newcomer(&[0], &[]);
+    cluster.members[0].terminate();
+    copy_dir(&cluster.members[0].data_dir, &cluster.members[clone].data_dir);
+    cluster.members.iter_mut().for_each(|member| member.restart());
+    cluster.members[clone].wait_for_log("serves as a second cluster");
+}
+
 /// The leader of a later term cannot show that the copy is old, but still remembers the member's boot epoch.
 #[test]
 fn an_old_copy_that_catches_up_unnoticed_serves() {
