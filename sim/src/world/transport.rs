@@ -34,7 +34,7 @@ pub(super) struct Sending {
 pub(super) fn send(site: &mut Site, mut message: Box<Message>) {
     let link = (message.from(), message.to());
     let member = &mut site.machine(link.0).member;
-    let sending = if member.via(link.1).is_some() {
+    let Sending { is_lost, is_noticed } = if member.via(link.1).is_some() {
         let hop = member.address((*message).clone());
         site.tell(link.0, Fact::Detour(link.1));
         let shown = site.show(&Seen::Sent { message: &message, in_time: false });
@@ -44,7 +44,6 @@ pub(super) fn send(site: &mut Site, mut message: Box<Message>) {
         *message = member.address(std::mem::take(&mut *message));
         send_hop(site, &message)
     };
-    let Some(Sending { is_lost, is_noticed }) = sending else { return };
     if is_noticed {
         site.machine(link.0).member.input(Input::Unreachable(link.1));
     }
@@ -58,13 +57,13 @@ pub(super) fn send(site: &mut Site, mut message: Box<Message>) {
     }
 }
 
-/// Sends a message or an envelope over one link. Returns `None` if the network holds it.
-pub(super) fn send_hop(site: &mut Site, message: &Message) -> Option<Sending> {
+/// Sends a message or an envelope over one link.
+pub(super) fn send_hop(site: &mut Site, message: &Message) -> Sending {
     let (now_us, link) = (site.now_us, (message.from(), message.to()));
     let is_envelope = Envelope::read(message).is_some();
     // No stream takes an envelope to a member that is down or does not relay.
     if is_envelope && site.machines.get_mut(&link.1).is_none_or(|machine| machine.member.relay().is_none()) {
-        return Some(Sending { is_lost: true, is_noticed: true });
+        return Sending { is_lost: true, is_noticed: true };
     }
     site.counted.messages += 1;
     let fate = site.network.fate(&mut site.choices, &site.knobs, message);
@@ -81,7 +80,7 @@ pub(super) fn send_hop(site: &mut Site, message: &Message) -> Option<Sending> {
         Fate::Held => {
             let line = site.trace.line(now_us, format_args!("{text} #{number} (held)"));
             drawing::draw_message(site, message, number, text, line);
-            return None;
+            return Sending { is_lost: false, is_noticed: false };
         }
         Fate::Arrives(copies) => (copies, false),
     };
@@ -93,7 +92,7 @@ pub(super) fn send_hop(site: &mut Site, message: &Message) -> Option<Sending> {
     let line = site.trace.line(now_us, format_args!("{text} #{number}{note}"));
     drawing::draw_message(site, message, number, text, line);
     on_its_way(site, message, number, &copies);
-    Some(Sending { is_lost: copies.is_empty(), is_noticed: noticed || !site.is_running(link.1) })
+    Sending { is_lost: copies.is_empty(), is_noticed: noticed || !site.is_running(link.1) }
 }
 
 fn on_its_way(site: &mut Site, message: &Message, number: u64, arrivals: &[Arrival]) {
