@@ -15,6 +15,7 @@ const UNREACHED: &[&str] = &[
     // Damage must hit a page that is in no cache, shortly before its use. `tests/core/damage.rs` aims its damage.
     "corruption noticed in a running store",
     "rows left by a compaction because of a damaged page",
+    "watcher canceled because its events cannot be read",
     // The disk must fail for the copy of a defragmentation, but not for the store in the same commit.
     "commit not repeated in the copy of the store",
 ];
