@@ -85,6 +85,18 @@ fn a_volume_that_returns_with_an_empty_log_rejoins() {
     check(&format!("{waits}; 14s mount 2"), "2 puts its files aside");
 }
 
+/// With these seeds, the restored members have voted, but have no leader yet, when the former member returns.
+#[test]
+fn a_second_restore_of_one_file_outlasts_a_split_vote() {
+    let acts =
+        "3s operator save 1\n3s operator restore 1,2,3 from 1\n9s operator stop 3\n9s operator restore 1,2 from 1";
+    for seed in [10, 99] {
+        let head = format!("members 3\nuntil 20s\ndefaults server\nknob replay_seed {seed}");
+        let trace = played(&format!("{head}\n{acts}\n12s operator start 3"));
+        assert_eq!(trace.matches("has published itself").count(), 8, "{trace}");
+    }
+}
+
 #[test]
 fn a_wiped_member_gets_no_store_under_its_former_id() {
     let acts = "4s operator stop 1,2\n4s operator wipe 3\n8s operator damage-store 3\n8s operator start 1,2";

@@ -148,8 +148,8 @@ impl Guards {
     }
 
     fn claim(&self, site: &Site, id: u64, peer: u64) -> Option<Claim> {
-        let member = &site.machines.get(&id)?.member;
-        Some(self.of.get(&id)?.border.claim(&member.status()?, member.membership()?, peer))
+        let (member, Guarded { border, guard, .. }) = (&site.machines.get(&id)?.member, self.of.get(&id)?);
+        Some(border.claim(guard, &member.status()?, member.membership()?, peer))
     }
 
     fn publish(&mut self, site: &mut Site, id: u64) {

@@ -76,11 +76,11 @@ impl GuardDriver {
     }
 
     pub(crate) fn claim(&self, peer: u64) -> Claim {
-        self.border.lock().claim(&self.node.status(), &self.node.membership(), peer)
+        self.border.lock().claim(&self.guard.lock(), &self.node.status(), &self.node.membership(), peer)
     }
 
     pub(crate) fn answered(&self, peer: u64, theirs: Option<&Claim>) -> Claim {
-        self.border.lock().answered(&self.node.status(), &self.node.membership(), peer, theirs)
+        self.border.lock().answered(&self.guard.lock(), &self.node.status(), &self.node.membership(), peer, theirs)
     }
 
     pub(crate) fn stranger_called(&self, peer: u64, theirs: &Claim) {

@@ -144,7 +144,7 @@ impl Running {
     }
 
     pub(super) fn claim(&self, peer: u64) -> Claim {
-        self.border.claim(&self.status(), self.membership(), peer)
+        self.border.claim(&self.guard, &self.status(), self.membership(), peer)
     }
 }
 

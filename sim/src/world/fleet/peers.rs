@@ -148,8 +148,8 @@ impl Fleet {
         if theirs.is_second_cluster(called.membership(), &shown) {
             self.exclude(to, "it has bootstrapped a second cluster");
         }
-        let caller = self.running_mut(from)?;
-        let own = caller.border.answered(&caller.member.status()?, caller.member.membership()?, id, Some(&theirs));
+        let Running { border, guard, member, .. } = self.running_mut(from)?;
+        let own = border.answered(guard, &member.status()?, member.membership()?, id, Some(&theirs));
         if is_gone && own.obeys_removal(Some(&theirs)) {
             let by = self.hosts[&to].volume.truth.past.clone();
             self.judge(from, |ledger, truth| ledger.is_dismissed(truth, &by));

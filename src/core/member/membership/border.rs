@@ -7,8 +7,8 @@
 //!
 //! * Both know a part of the identity, and it differs. This shows any two histories that have served, and restores of
 //!   different data.
-//! * One has restored data and has never voted, but the other knows its ID as started or removed. This shows a second
-//!   restore of the same file.
+//! * One has restored data and has never had a leader, but the other knows its ID as started or removed. This shows a
+//!   second restore of the same file.
 //! * One has run without an identity, but the other, whose history began with one, lists it as never started. This
 //!   shows a directory of an earlier release beside a restored cluster.
 //!
@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Membership;
-use super::guard::took_part;
+use super::guard::Guard;
 use super::history::History;
 use crate::member::raft::Status;
 use crate::member::repair::files::Files;
@@ -30,7 +30,7 @@ use crate::member::repair::files::Files;
 #[serde(default)]
 pub struct Claim {
     pub history: History,
-    /// It has restored data, and has never voted or followed a leader with it.
+    /// It has restored data, and has never had a leader with it.
     pub is_unused: bool,
     /// Its store has its own publication.
     pub has_run: bool,
@@ -56,7 +56,7 @@ pub struct Border {
     /// From the note beside the log. After a crash, the store may be behind it.
     noted: History,
     /// The peers that were strangers while this member was unused. They stay so until their history changes, because
-    /// this member's first vote comes before its seal. A note keeps them for a restart between the two.
+    /// this member's first leader comes before its seal. A note keeps them for a restart between the two.
     former: BTreeMap<u64, History>,
     /// The last answer of each peer.
     answers: BTreeMap<u64, Option<Claim>>,
@@ -106,13 +106,13 @@ impl Border {
         Border { noted: files.history().unwrap_or_default(), former: files.former(), answers: BTreeMap::new(), files }
     }
 
-    pub fn claim(&self, status: &Status, membership: &Membership, peer: u64) -> Claim {
+    pub fn claim(&self, guard: &Guard, status: &Status, membership: &Membership, peer: u64) -> Claim {
         // A joining member applies the log from its beginning, which may be that of an earlier history.
         let is_listed = membership.member(status.id).is_some() || membership.is_removed(status.id);
         let history = if is_listed { membership.history_with(self.noted) } else { self.noted };
         Claim {
             history,
-            is_unused: history.is_pending() && !took_part(status) || self.former.contains_key(&peer),
+            is_unused: history.is_pending() && guard.is_unused(status) || self.former.contains_key(&peer),
             has_run: membership.has_run(status.id),
             has_leader: status.leader != 0,
             peer: match membership.member(peer) {
@@ -136,13 +136,20 @@ impl Border {
 
     /// The process at a peer's URL has answered. Returns this member's claim, for the comparison. Writes to the disk
     /// when a restored member meets a former peer for the first time, and when that peer's history changes.
-    pub fn answered(&mut self, status: &Status, membership: &Membership, peer: u64, theirs: Option<&Claim>) -> Claim {
+    pub fn answered(
+        &mut self,
+        guard: &Guard,
+        status: &Status,
+        membership: &Membership,
+        peer: u64,
+        theirs: Option<&Claim>,
+    ) -> Claim {
         self.answers.insert(peer, theirs.copied());
         let before = self.former.get(&peer).copied();
         if before != theirs.map(|claim| claim.history) {
             self.former.remove(&peer);
         }
-        let own = self.claim(status, membership, peer);
+        let own = self.claim(guard, status, membership, peer);
         match theirs.filter(|theirs| own.is_unused && own.is_stranger_to(theirs)) {
             Some(theirs) => self.former.insert(peer, theirs.history),
             None => self.former.remove(&peer),

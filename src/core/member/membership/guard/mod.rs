@@ -70,6 +70,8 @@ pub enum Effect {
 pub struct Guard {
     local: Local,
     state: State,
+    /// The end of the log at boot.
+    last_index: u64,
     peers: BTreeMap<u64, Peer>,
     /// The members that peers have listed. They include those that were added while this member did not run.
     listed: BTreeMap<u64, Member>,
@@ -103,12 +105,18 @@ impl Guard {
     pub fn new(local: Local, booted: &Status, joins: bool) -> Guard {
         let is_open = took_part(booted) || joins || mutation!(WipedMemberUnguarded);
         let state = if is_open { State::Open } else { State::Asking };
-        Guard { local, state, peers: BTreeMap::new(), listed: BTreeMap::new() }
+        Guard { local, state, last_index: booted.last_index, peers: BTreeMap::new(), listed: BTreeMap::new() }
     }
 
     /// Whether all messages are delivered from now on, so that they may bypass the guard.
     pub fn is_open(&self) -> bool {
         self.state == State::Open
+    }
+
+    /// Whether the member cannot have published itself with this data: it has neither heard a leader nor led. Votes do
+    /// not count, until a restart forgets that no leader has followed them.
+    pub(super) fn is_unused(&self, status: &Status) -> bool {
+        !took_part(status) || !self.is_open() && status.last_index == self.last_index
     }
 
     /// `membership` is what this member has applied so far.
