@@ -12,6 +12,14 @@ fn check(acts: &str, expected: &str) {
     assert!(trace.contains(expected), "{acts}: no {expected:?} in\n{trace}");
 }
 
+/// Plays the scenario again, with one more act right after the last line of its trace that has this `event`.
+fn interrupted(scenario: &str, event: &str, act: &str) -> String {
+    let trace = played(scenario);
+    let line = trace.lines().rfind(|line| line.contains(event)).expect(event);
+    let at_s: f64 = line.split_whitespace().next().and_then(|word| word.parse().ok()).expect("a time");
+    played(&format!("{scenario}\n{:.3}s operator {act}", at_s + 0.001))
+}
+
 #[test]
 fn files_stay_beside_another_history() {
     check("4s save 1; 5s restore 1,2 from 1; 9s damage-log 3", "the files are of history");
@@ -52,11 +60,20 @@ fn a_change_that_cannot_finish_does_not_begin() {
 #[test]
 fn a_replacement_is_finished_although_the_volume_returns_in_its_middle() {
     let knobs = "members 3\nuntil 32s\ndefaults server\nknob auto_rejoin 1\n9s operator unmount 1";
-    let trace = played(knobs);
-    let removal = trace.lines().find(|line| line.contains("proposes ConfChangeRemoveNode")).expect("a removal");
-    let at_s: f64 = removal.split_whitespace().next().and_then(|word| word.parse().ok()).expect("a time");
-    let trace = played(&format!("{knobs}\n{:.3}s operator mount 1", at_s + 0.001));
+    let trace = interrupted(knobs, "proposes ConfChangeRemoveNode", "mount 1");
     assert!(trace.contains("1 puts its files aside"), "{trace}");
+}
+
+#[test]
+fn a_member_that_has_just_rejoined_gets_a_store() {
+    let lines = "members 3\nuntil 30s\ndefaults server\nknob auto_rejoin 1\n7s operator damage-log 1";
+    let trace = interrupted(lines, "1 starts as", "damage-store 1");
+    assert!(trace.contains("1 has fetched the store"), "{trace}");
+}
+
+#[test]
+fn a_volume_that_returns_with_a_damaged_store_rejoins() {
+    check("3s damage-store 2; 3s unmount 2; 7s mount 2", "2 puts its files aside");
 }
 
 /// Both restores have one origin, and the second has no seal yet.
@@ -65,6 +82,18 @@ fn a_second_restore_of_one_file_outlasts_a_restart() {
     let twice = "4s save 3; 4s restore 1,2,3 from 3; 9s restore 3 from 3; 11s restore 1 from 3";
     check(&format!("{twice}; 12.65s stop 1; 12.65s crash 3; 20s start 1"), "3 has published itself in history");
     check(&format!("{twice}; 12.65s damage-store 3"), "3 exits: the store member/snap/db is damaged");
+}
+
+/// With these seeds, the restored members have voted, but have no leader yet, when the former member returns.
+#[test]
+fn a_second_restore_of_one_file_outlasts_a_split_vote() {
+    let acts =
+        "3s operator save 1\n3s operator restore 1,2,3 from 1\n9s operator stop 3\n9s operator restore 1,2 from 1";
+    for seed in [10, 99] {
+        let head = format!("members 3\nuntil 20s\ndefaults server\nknob replay_seed {seed}");
+        let trace = played(&format!("{head}\n{acts}\n12s operator start 3"));
+        assert_eq!(trace.matches("has published itself").count(), 8, "{trace}");
+    }
 }
 
 #[test]
@@ -83,18 +112,6 @@ fn a_cluster_that_is_forced_twice_can_grow() {
 fn a_volume_that_returns_with_an_empty_log_rejoins() {
     let waits = "4s save 1; 4s stop 2,3; 4s restore 1 from 1; 4s wipe 2,3; 6s start 2,3; 6.1s unmount 2";
     check(&format!("{waits}; 14s mount 2"), "2 puts its files aside");
-}
-
-/// With these seeds, the restored members have voted, but have no leader yet, when the former member returns.
-#[test]
-fn a_second_restore_of_one_file_outlasts_a_split_vote() {
-    let acts =
-        "3s operator save 1\n3s operator restore 1,2,3 from 1\n9s operator stop 3\n9s operator restore 1,2 from 1";
-    for seed in [10, 99] {
-        let head = format!("members 3\nuntil 20s\ndefaults server\nknob replay_seed {seed}");
-        let trace = played(&format!("{head}\n{acts}\n12s operator start 3"));
-        assert_eq!(trace.matches("has published itself").count(), 8, "{trace}");
-    }
 }
 
 #[test]

@@ -82,10 +82,9 @@ impl Repairs<'_> {
 
     /// Returns the place that an empty member has got.
     async fn drive(&self, mut patient: Patient, porch: &Mutex<Porch>, cause: &str) -> Result<Option<Place>, String> {
-        let (claim, urls) = (Claim::of_note(self.files.history()), strings(&self.config.initial_advertise_peer_urls));
+        let (claim, urls) = (Claim::of_files(&self.files), strings(&self.config.initial_advertise_peer_urls));
         // Empty members wait for each caller that tells its URLs, because it may have data.
         let peer_urls = if patient.kind() == "empty" && self.files.peers().is_none() { &[][..] } else { &urls };
-        let asker = Asker { dialer: self.dialer, local: patient.local(), claim, peer_urls, tickets: &self.tickets };
         let kind = patient.kind();
         let tell =
             |why: &str| *self.waiting.lock() = Some(Waiting { kind, reason: with_doctor(format!("{cause}; {why}")) });
@@ -102,6 +101,7 @@ impl Repairs<'_> {
             let action;
             (action, patient) = stepped.map_err(|error| error.to_string())?;
             porch.lock().presence = patient.presence();
+            let asker = Asker { dialer: self.dialer, local: patient.local(), claim, peer_urls, tickets: &self.tickets };
             input = match action {
                 Action::Pause { pause_ms, why } => {
                     if let Delay::Peers(reason) | Delay::Transfer { reason, .. } = &why {

@@ -287,6 +287,18 @@ fn the_founder_of_a_grown_cluster_rejoins_although_its_flags_name_nobody() {
 
 #[test]
 fn a_volume_that_was_missing_at_one_start_is_an_old_copy() {
+    mount_late(|_| {}, "has rejoined under another ID");
+}
+
+#[test]
+fn a_late_volume_with_a_damaged_store_is_put_aside() {
+    mount_late(
+        |dir| std::fs::write(dir.join(STORE_PATH), noise(8_192)).expect("the store"),
+        "asking its peers for help",
+    );
+}
+
+fn mount_late(harm: fn(&Path), said: &str) {
     let (mut cluster, value) = filled(&[REJOIN]);
     let (dir, volume) = (cluster.members[2].data_dir.clone(), cluster.dir().join("volume"));
     cluster.members[2].terminate();
@@ -295,8 +307,9 @@ fn a_volume_that_was_missing_at_one_start_is_an_old_copy() {
     await_whole(&mut cluster);
     wipe(&mut cluster.members[2]);
     std::fs::rename(&volume, &dir).expect("the directory");
+    harm(&dir);
     cluster.members[2].spawn();
-    cluster.members[2].wait_for_log("has rejoined under another ID");
+    cluster.members[2].wait_for_log(said);
     eventually("the repair", || dir.join("damaged").join(STORE_PATH).exists());
     await_whole(&mut cluster);
     assert_eq!(cluster.value(2, "key").as_deref(), Some(&value[..]));

@@ -255,7 +255,7 @@ impl Fleet {
         self.knock(to, local.cluster_id, by);
         let peer = self.reach(to, by).ok_or_else(|| later("it does not answer"))?;
         let from = (local.cluster_id == peer.local.cluster_id).then_some(local.member_id);
-        if from.is_some_and(|id| peer.claim(id).is_stranger_to(&Claim::of_note(self.hosts[&to].files().history()))) {
+        if from.is_some_and(|id| peer.claim(id).is_stranger_to(&Claim::of_files(&self.hosts[&to].files()))) {
             return Err(later("it belongs to another history"));
         }
         let (recipient, mut body) = (peer.helper.recipient(from, peer.membership(), &[])?, Vec::new());

@@ -59,7 +59,7 @@ impl World {
     }
 
     pub(super) fn give_store(&mut self, peer: u64, id: u64, life: u64, question: &store::Question) -> Reply<()> {
-        let claim = Claim::of_note(self.site.files_of(id).history());
+        let claim = Claim::of_files(&self.site.files_of(id));
         if self.guards.refuses(&mut self.site, peer, id, &claim) {
             return Err(later("it belongs to another history"));
         }

@@ -68,6 +68,12 @@ impl Claim {
         Claim { history: noted.unwrap_or_default(), has_run: noted.is_none(), ..Claim::default() }
     }
 
+    /// A member that has just rejoined has no note either, but is not of an earlier release.
+    pub fn of_files(files: &Files) -> Claim {
+        let has_rejoined = files.peers().is_some_and(|noted| noted.is_aside);
+        Claim::of_note(files.history().or(has_rejoined.then(History::default)))
+    }
+
     /// Whether the two members belong to different histories. They then exchange nothing.
     pub fn is_stranger_to(&self, other: &Claim) -> bool {
         let are_named = self.history.is_named() && other.history.is_named();

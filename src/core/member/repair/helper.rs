@@ -86,7 +86,7 @@ impl Helper {
         let id = from.ok_or_else(|| never("it belongs to another cluster"))?;
         match membership.member(id) {
             Some(member) => Ok(member.clone()),
-            None if membership.is_removed(id) => Err(never(format!("member {id:x} has been removed"))),
+            None if membership.is_removed(id) => Err(removed(id)),
             None => Err(later(format!("it does not know member {id:x}"))),
         }
     }
@@ -135,6 +135,11 @@ impl Helper {
             self.allowance.lock().spend(now, &applicant.peer_urls);
         }
     }
+}
+
+/// The asking member recognises this text, so it must stay as it is.
+pub(super) fn removed(id: u64) -> Declined {
+    never(format!("member {id:x} has been removed"))
 }
 
 pub fn never(why: impl ToString) -> Declined {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 
 use super::files::{Damage, Files};
-use super::helper::Declined;
+use super::helper::{Declined, removed};
 use super::rejoin::{Applicant, Heard, Place, Plan, Presence, Search, Verdict};
 use super::store::{Fetcher, Question};
 use super::{DOCTOR, Flags, Part};
@@ -55,6 +55,7 @@ pub enum Symptom {
 }
 
 pub struct Patient {
+    setup: Setup,
     goal: Goal,
     search: Search,
     urls: BTreeSet<String>,
@@ -125,7 +126,7 @@ pub enum Outcome {
 
 enum Goal {
     Store { fetcher: Box<Fetcher>, symptom: Symptom, pause_ms: u64 },
-    PutAside { files: Files, is_sound: bool },
+    PutAside { is_sound: bool },
     Place { others: Vec<(String, Vec<String>)> },
 }
 
@@ -171,7 +172,7 @@ impl Setup {
         let goal = match fetches.then(|| Fetcher::open(self.files.clone(), options)) {
             Some(Ok(fetcher)) => Goal::Store { fetcher: Box::new(fetcher), symptom, pause_ms: PAUSE_MS },
             Some(Err(error)) if !self.flags.auto_rejoin || Part::of(&error) != Some(Part::Log) => return Err(error),
-            Some(Err(_)) | None => Goal::PutAside { files: self.files.clone(), is_sound: symptom == Symptom::OldCopy },
+            Some(Err(_)) | None => Goal::PutAside { is_sound: symptom == Symptom::OldCopy },
         };
         Ok(self.patient(goal, None, None))
     }
@@ -185,13 +186,13 @@ impl Setup {
         let (noted, has_files) = (self.files.peers(), !matches!(goal, Goal::Place { .. }));
         let (lost_id, cluster_id) = noted.as_ref().map_or((0, 0), |noted| (noted.member_id, noted.cluster_id));
         let mut applicant = Applicant { has_files, lost_id, cluster_id, ..self.applicant.clone() };
-        if let Goal::PutAside { files, is_sound } = &goal {
-            (applicant.history, applicant.is_sound) = (files.history(), *is_sound);
-            applicant.files_bytes = files.size_bytes();
+        if let Goal::PutAside { is_sound } = goal {
+            (applicant.history, applicant.is_sound) = (self.files.history(), is_sound);
+            applicant.files_bytes = self.files.size_bytes();
         }
         let search = Search::new(applicant, noted.as_ref(), founds, owner);
-        let (urls, round, began) = (self.urls(), None, None);
-        Patient { goal, search, urls, round, began, has_waited: false, misses_replica: false, disagreed_ms: 0 }
+        let (setup, urls, round, began) = (self.clone(), self.urls(), None, None);
+        Patient { setup, goal, search, urls, round, began, has_waited: false, misses_replica: false, disagreed_ms: 0 }
     }
 
     /// The peers that the member has noted, or else those of its flags.
@@ -221,7 +222,7 @@ impl Patient {
     pub fn kind(&self) -> &'static str {
         match self.goal {
             Goal::Store { .. } => "store",
-            Goal::PutAside { is_sound: true, .. } => "old-copy",
+            Goal::PutAside { is_sound: true } => "old-copy",
             Goal::PutAside { .. } => "log",
             Goal::Place { .. } => "empty",
         }
@@ -268,6 +269,13 @@ impl Patient {
             Input::Heard(heard) => self.hear(heard, age_ms),
             Input::Store(mut body) => Some(self.receive(&mut body)),
             Input::Verdict(verdict) => self.obey(verdict),
+            // No store helps a removed ID. A sponsor decides whether the member returns, as with a damaged log.
+            Input::Declined(why)
+                if self.setup.flags.auto_rejoin && self.local().is_some_and(|it| why == removed(it.member_id)) =>
+            {
+                *self = self.setup.patient(Goal::PutAside { is_sound: false }, None, None);
+                None
+            }
             Input::Declined(declined) => {
                 self.round().note(declined);
                 None
@@ -362,6 +370,7 @@ impl Patient {
     }
 
     fn obey(&mut self, verdict: Verdict) -> Option<Action> {
+        let files = &self.setup.files;
         match (verdict, &self.goal) {
             (Verdict::Wait(why), _) => {
                 self.round().note(Declined::Later(why));
@@ -371,7 +380,7 @@ impl Patient {
                 sometimes!("applicant refused");
                 Some(self.give_up(why))
             }
-            (Verdict::Redundant { store_bytes }, Goal::PutAside { files, .. }) => {
+            (Verdict::Redundant { store_bytes }, Goal::PutAside { .. }) => {
                 let lacks_space = files.are_in_the_way(store_bytes) && !mutation!(AsideFillsDisk);
                 Some(Action::End(Ok(if lacks_space { Outcome::Discard } else { Outcome::PutAside })))
             }
@@ -379,7 +388,7 @@ impl Patient {
             (Verdict::PutAside, Goal::PutAside { .. }) if !self.search.applicant.may_yield_to(History::default()) => {
                 self.obey(Verdict::Wait("it cannot show that its cluster has the history of these files".to_owned()))
             }
-            (Verdict::PutAside, Goal::PutAside { files, .. }) => {
+            (Verdict::PutAside, Goal::PutAside { .. }) => {
                 let is_waste = files.are_blank() && files.are_in_the_way(0);
                 Some(Action::End(Ok(if is_waste { Outcome::Discard } else { Outcome::PutAside })))
             }
