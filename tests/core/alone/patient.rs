@@ -8,7 +8,7 @@ use lockstep_core::member::boot;
 use lockstep_core::member::membership::Membership;
 use lockstep_core::member::membership::reconfigure::Change;
 use lockstep_core::member::repair::files::{Files, Peers};
-use lockstep_core::member::repair::helper::{Declined, Help, Helper, later};
+use lockstep_core::member::repair::helper::{Declined, Help, Helper, later, never};
 use lockstep_core::member::repair::patient::{self, Action, Input, Symptom};
 use lockstep_core::member::repair::rejoin::{Applicant, Heard};
 use lockstep_core::member::repair::{Flags, Part};
@@ -56,7 +56,7 @@ impl Component for Asking {
         ("change a peer", 3, |asking, random| asking.change_peer(random.between(2, 4), random)),
         ("start", 1, Asking::start),
     ];
-    const DEEP_STATES: &[&str] = &["nobody can help", "patience ended", "longest pause", "new peer learnt"];
+    const DEEP_STATES: &[&str] = &["nobody can help", "patience ended", "longest pause", "new peer learnt", "removed"];
 
     fn new(random: &mut Random) -> Asking {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
@@ -112,6 +112,14 @@ impl Asking {
                 may_succeed |= !matches!(answer, Err(Declined::Never(_)));
                 action =
                     step(now_ms, answer.clone().map_or_else(Input::Declined, |()| Input::Store(Box::new(&b""[..]))));
+                if self.setup.flags.auto_rejoin && answer == Err(never("member 1 has been removed")) {
+                    for _ in &noted {
+                        assert!(matches!(action, Action::Apply { .. }), "no sponsor is asked");
+                        action = step(now_ms, Input::Declined(never("it is no sponsor")));
+                    }
+                    assert!(matches!(action, Action::End(Err(why)) if why.contains("has been removed")));
+                    return reached("removed");
+                }
                 if answer.is_ok() {
                     assert!(matches!(action, Action::Pause { pause_ms, .. } if pause_ms == transfer_ms));
                     (now_ms, transfer_ms) = (now_ms + transfer_ms, 300_000.min(2 * transfer_ms));

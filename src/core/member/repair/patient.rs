@@ -269,15 +269,15 @@ impl Patient {
             Input::Heard(heard) => self.hear(heard, age_ms),
             Input::Store(mut body) => Some(self.receive(&mut body)),
             Input::Verdict(verdict) => self.obey(verdict),
-            // No store helps a removed ID. A sponsor decides whether the member returns, as with a damaged log.
-            Input::Declined(why)
-                if self.setup.flags.auto_rejoin && self.local().is_some_and(|it| why == removed(it.member_id)) =>
-            {
-                *self = self.setup.patient(Goal::PutAside { is_sound: false }, None, None);
-                None
-            }
             Input::Declined(declined) => {
+                let is_removed = self.local().is_some_and(|local| declined == removed(local.member_id));
                 self.round().note(declined);
+                // No store helps a removed ID. A sponsor decides whether the member returns, as with a damaged log.
+                if is_removed && self.setup.flags.auto_rejoin {
+                    let removal = self.round().refusals.pop();
+                    *self = self.setup.patient(Goal::PutAside { is_sound: false }, None, None);
+                    self.round().refusals.extend(removal);
+                }
                 None
             }
         };
