@@ -126,10 +126,11 @@ async fn check_for_clone(
         return Ok(Some(Damage { part: Part::Log, reason, is_old_copy: true }));
     }
     if membership.members().count() > 1 || config.replica {
-        let way = "a new member needs an empty directory; to move a member, stop its old process first";
+        let way = "a new member needs an empty directory; to move a member, stop it, and copy its directory anew";
         return Err(with_doctor(format!("{reason}: {way}")).into());
     }
-    warn!(%reason, "this member serves as a second cluster; to join the first, start it on an empty directory");
+    let advice = "to join the first, move this data directory aside, and use `lockstepctl member add`";
+    warn!(%reason, advice, "this member serves as a second cluster");
     Ok(None)
 }
 
