@@ -96,10 +96,15 @@ impl World {
             _ if path.ends_with(".seg") && flags.auto_rejoin => Part::Log,
             _ => return false,
         };
-        if !self.site.takes_part(id) || self.site.files_of(id).peers().is_none() {
+        let files = self.site.files_of(id);
+        if !self.site.takes_part(id) || files.peers().is_none() {
             return false;
         }
         let machine = self.site.machine(id);
+        // A repair could undo a restore that has not served yet, so the operator repeats that restore.
+        if machine.needs.is_none() && files.history().is_some_and(|history| history.is_pending()) {
+            return false;
+        }
         machine.neglected.extend(flips.iter().map(|(offset, mask)| (path.to_owned(), *offset, *mask)));
         if machine.needs.is_none() {
             self.site.needs_repair(id, part);
