@@ -206,6 +206,7 @@ impl Checker for NoLeader {
                     WatchEvent::Refused { .. }
                         if watching.contains_key(&watcher)
                             && faulty_us < steady_us
+                            && self.health.of(member) != Condition::Faulty
                             && now_us + 2 * BEAT_US < *steady_us + 3 * self.election_us =>
                     {
                         return object(
