@@ -5,9 +5,13 @@ use lockstep_sim::scenario::Scenario;
 use crate::simulation::played;
 
 /// `acts` are separated by semicolons, and each begins with its time.
+fn lines_of(acts: &str) -> String {
+    acts.split("; ").map(|act| act.replacen(' ', " operator ", 1) + "\n").collect()
+}
+
 #[track_caller]
 fn check(acts: &str, expected: &str) {
-    let lines = String::from_iter(acts.split("; ").map(|act| act.replacen(' ', " operator ", 1) + "\n"));
+    let lines = lines_of(acts);
     let trace = played(&format!("members 3\nuntil 38s\ndefaults server\nknob auto_rejoin 1\nknob spares 2\n{lines}"));
     assert!(trace.contains(expected), "{acts}: no {expected:?} in\n{trace}");
 }
@@ -112,6 +116,15 @@ fn a_cluster_that_is_forced_twice_can_grow() {
 fn a_volume_that_returns_with_an_empty_log_rejoins() {
     let waits = "4s save 1; 4s stop 2,3; 4s restore 1 from 1; 4s wipe 2,3; 6s start 2,3; 6.1s unmount 2";
     check(&format!("{waits}; 14s mount 2"), "2 puts its files aside");
+}
+
+/// The volume goes before its member has published itself, so an empty one runs under its ID.
+#[test]
+fn a_restored_volume_that_returns_is_an_old_copy() {
+    let head = "members 3\nuntil 35s\ndefaults server\nknob auto_rejoin 1\nknob spares 2\nknob replay_seed 526023";
+    let acts = "1s wipe 3; 2s save 2; 2.02s restore 2,3,1 from 2; 3.02s restore 2,3,1 from 2; 5.18s unmount 2";
+    let trace = played(&format!("{head}\n{}8.13s operator mount 2", lines_of(acts)));
+    assert!(trace.contains("restored from an old copy"), "{trace}");
 }
 
 #[test]

@@ -49,10 +49,8 @@ impl Fleet {
             Verb::Unmount if host.unmounted.is_some() => return Err("it is not mounted".to_owned()),
             Verb::Unmount => self.host(at).unmounted = Some(std::mem::take(self.idle_volume(at))),
             Verb::Mount => {
-                let (mut volume, hidden) = (host.unmounted.take().ok_or("it is mounted")?, &host.volume.truth);
-                // An image of the volume has run in its place.
-                let is_same_member = hidden.member_id == volume.truth.member_id && hidden.past == volume.truth.past;
-                volume.truth.is_rolled_back |= is_same_member && matches!(hidden.past, Past::Of(_));
+                let mut volume = host.unmounted.take().ok_or("it is mounted")?;
+                volume.truth.is_rolled_back |= self.ledger.continues(&self.hosts[&at].volume.truth, &volume.truth);
                 *self.idle_volume(at) = volume;
             }
             Verb::Image => host.image = Some(host.volume.copy()),

@@ -299,6 +299,13 @@ impl Ledger {
         })
     }
 
+    /// Whether `later` has run as the member of `earlier`: on an image, or before a restored one had published.
+    pub(super) fn continues(&self, later: &Truth, earlier: &Truth) -> bool {
+        let is_its_restore = earlier.past != Past::Empty && earlier.past == *self.beginning(&later.past);
+        let is_same_member = later.member_id == earlier.member_id && (later.past == earlier.past || is_its_restore);
+        is_same_member && matches!(later.past, Past::Of(_))
+    }
+
     fn demand_kin(&mut self, truth: &Truth, other: &Past, place: &'static str, deed: &str) {
         let (place, story) = match truth.past {
             _ if self.is_kin(truth, other) => return,
