@@ -101,14 +101,6 @@ impl Healing {
         (is_wanted && (has_quorum || has_source)).then_some(if is_quick { FETCHES_US } else { HEALS_US } + limits_us)
     }
 
-    /// Whether the member needs a new ID, but so many voters are lost for good that etcd would refuse an addition, too.
-    fn awaits_operator(&self, id: u64) -> bool {
-        let others = || self.voters.1.iter().filter(|voter| **voter != id);
-        let gone = others().filter(|voter| self.lost.contains(voter) && !self.needy.contains_key(voter)).count();
-        let rejoins = self.lost.contains(&id) || self.members.get(&id).is_some_and(|own| own.applies);
-        rejoins && gone > 0 && 2 * gone + 1 >= others().count()
-    }
-
     fn check_times(&mut self, now_us: u64) -> Result<(), Objection> {
         for (id, since_us) in self.needy.clone() {
             let bound_us = self.bound_us(id).filter(|_| now_us >= self.punctual_us);
@@ -208,8 +200,7 @@ impl Checker for Healing {
                 }
             }
             Seen::Within { fact: Fact::RestIsOver, .. } if self.has_time => {
-                let needy = self.needy.iter().filter(|(id, _)| !self.awaits_operator(**id));
-                if let Some((member, since_us)) = needy.chain(&self.aspirants).next() {
+                if let Some((member, since_us)) = self.needy.iter().chain(&self.aspirants).next() {
                     let story = format!("member {member} has needed a repair since {}", print_time(*since_us));
                     return object("a damaged member does not heal", story);
                 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::{Membership, reconfigure, replica};
+use lockstep_core::member::repair::Part;
 use lockstep_proto::raftpb::{ConfChange, Entry, EntryType};
 use prost::Message;
 
@@ -261,19 +262,25 @@ impl World {
         }
     }
 
-    /// Stops removed members that do not know of their removal, and wiped members that cannot rejoin, as an operator
+    /// Stops removed members that do not know of their removal, and members that cannot rejoin, as an operator
     /// would. Called when the rest phase begins.
     pub(super) fn retire_removed(&mut self) {
         // Beside a voter that is lost for good, the strict checks may refuse each change.
         let is_lost = |id: &u64| self.site.cluster.is_voter(*id) && self.site.machines[id].place == Place::Lost;
-        let is_blocked = self.site.knobs.strict_reconfig > 0 && self.site.ids().iter().any(is_lost);
+        let lost = self.site.ids().into_iter().filter(is_lost).count();
+        let is_blocked = self.site.knobs.strict_reconfig > 0 && lost > 0;
         let rejoins = self.site.knobs.auto_rejoin > 0 && !is_blocked;
         for id in self.site.ids() {
+            // A sponsor makes the strict check of an addition in any case.
+            let others = self.site.cluster.newest().voters.iter().filter(|voter| **voter != id).count();
+            let lacks_sponsor = lost > 0 && 2 * lost + 1 >= others;
             if self.site.takes_part(id) && !self.site.cluster.belongs(id) {
                 self.site.say(&format!("{id:x} was removed, and is taken out"));
                 self.retire(id, Place::Gone, "removed");
-            } else if self.site.machines[&id].place == Place::Wiped && !rejoins {
+            } else if self.site.machines[&id].place == Place::Wiped && (!rejoins || lacks_sponsor) {
                 self.retire(id, Place::Lost, "wiped");
+            } else if self.site.takes_part(id) && self.site.machines[&id].needs == Some(Part::Log) && lacks_sponsor {
+                self.lose(id);
             }
         }
     }
