@@ -30,6 +30,9 @@ pub struct Draw {
     pub is_disputed_allowed: bool,
     /// Whether this request may delete all keys from one on. If not, it may keep values and leases.
     deletes_from_key: bool,
+    is_txn: bool,
+    /// Such a txn can delete a key and put it again. A compaction at its revision makes etcd lose the key, and exit.
+    uncompactable: BTreeSet<i64>,
 }
 
 /// Adds the fields of a message, and of the messages in it.
@@ -46,7 +49,15 @@ pub fn add_fields(message: &'static Message, all: &mut Fields) {
 impl Draw {
     pub fn new(seed: u64) -> Draw {
         let rng = ChaCha8Rng::seed_from_u64(seed);
-        Draw { rng, revision: 1, drawn: Fields::new(), is_disputed_allowed: false, deletes_from_key: false }
+        Draw {
+            rng,
+            revision: 1,
+            drawn: Fields::new(),
+            is_disputed_allowed: false,
+            deletes_from_key: false,
+            is_txn: false,
+            uncompactable: BTreeSet::new(),
+        }
     }
 
     pub fn pick<T: Copy>(&mut self, of: &[T]) -> T {
@@ -54,7 +65,10 @@ impl Draw {
     }
 
     pub fn request(&mut self, message: &'static Message) -> Vec<u8> {
-        self.deletes_from_key = self.one_in(3);
+        if self.is_txn && self.deletes_from_key {
+            self.uncompactable.insert(self.revision);
+        }
+        (self.is_txn, self.deletes_from_key) = (message.name.ends_with("TxnRequest"), self.one_in(3));
         self.message(message, 0)
     }
 
@@ -145,6 +159,7 @@ impl Draw {
             (_, name) if name.ends_with("revision") || name == "rev" => match message {
                 "RangeRequest" if !self.one_in(4) => 0,
                 _ if self.one_in(5) => self.pick(&[0, 0, 1, -1, -2, i64::MAX, i64::MIN]),
+                "CompactionRequest" if self.uncompactable.contains(&near) => 1,
                 _ => near,
             },
             (_, name) => panic!("no values for {message}.{name}"),
