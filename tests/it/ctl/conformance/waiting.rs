@@ -512,6 +512,7 @@ B< "watch k --progress-notify\n"
 B? 1
 put k 2
 A? 3
+B? 4
 A!TERM
 A.
 B!TERM
