@@ -179,7 +179,11 @@ proptest! {
     /// Arbitrary input is accepted or refused, without a panic.
     #[test]
     fn any_input_is_accepted_or_refused(bytes in vec(any::<u8>(), 0..80), lines in "([a-z\"'(\\\\ \n]|put |mod\\()*") {
-        let _ = read(&bytes);
-        let _ = read(lines.as_bytes());
+        for text in [&bytes[..], lines.as_bytes()] {
+            if let Err(failure) = txn::read(text, true, |_| ()) {
+                // As in etcdctl, a request with the wrong number of arguments has the code 128.
+                prop_assert!([3, 128].contains(&failure.code) && failure.message.is_some());
+            }
+        }
     }
 }
