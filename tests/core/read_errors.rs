@@ -58,7 +58,12 @@ fn work(store: &mut Store, backend: &mut Backend) -> String {
     commit(store, backend);
     compact(store, backend);
     all += &seen(store);
-    store.reopened(backend.defragment().expect("a defragmentation"));
+    // redb alone verifies the header of the new copy, and does not read it again. Only that copy is given up.
+    let reopened = backend.defragment().or_else(|error| {
+        assert!(error.to_string().contains("Primary is corrupted"), "{error}");
+        backend.defragment()
+    });
+    store.reopened(reopened.expect("a defragmentation"));
     all + &seen(store)
 }
 
