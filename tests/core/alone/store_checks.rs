@@ -103,7 +103,8 @@ pub fn salvaged(commit: &Commit, model: &Model) -> bool {
         Ok::<(), ()>(())
     });
     assert!(read.is_ok() && missing.is_empty(), "missing without a hole: {:?}", missing.keys());
-    assert!(!is_whole || count == commit.row_count());
+    // A list of tables that a search has found has no checksum, so its count may be damaged.
+    assert!(!is_whole || commit.is_searched || count == commit.row_count());
     let leases = commit.table(Bucket::Lease);
     assert!(leases.entries.iter().all(|(id, lease)| model.lease_bucket.get(id) == Some(lease)), "a wrong lease");
     for id in model.lease_bucket.keys().filter(|id| !leases.entries.contains_key(*id)) {
