@@ -91,11 +91,10 @@ fn a_second_restore_of_one_file_outlasts_a_restart() {
 /// With these seeds, the restored members have voted, but have no leader yet, when the former member returns.
 #[test]
 fn a_second_restore_of_one_file_outlasts_a_split_vote() {
-    let acts =
-        "3s operator save 1\n3s operator restore 1,2,3 from 1\n9s operator stop 3\n9s operator restore 1,2 from 1";
+    let acts = lines_of("3s save 1; 3s restore 1,2,3 from 1; 9s stop 3; 9s restore 1,2 from 1; 12s start 3");
     for seed in [10, 99] {
         let head = format!("members 3\nuntil 20s\ndefaults server\nknob replay_seed {seed}");
-        let trace = played(&format!("{head}\n{acts}\n12s operator start 3"));
+        let trace = played(&format!("{head}\n{acts}"));
         assert_eq!(trace.matches("has published itself").count(), 8, "{trace}");
     }
 }
