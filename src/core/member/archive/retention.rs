@@ -116,25 +116,29 @@ pub fn visit(
     expired: Option<&Expired>,
     take: &mut dyn FnMut(&[Listed]) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let folders = [
-        (format::snapshots_folder(timeline), expired.map(|expired| expired.kept.name(timeline))),
-        (format::log_folder(timeline), expired.map(|expired| format::log_name(timeline, expired.log_from))),
-        (format::parts_folder(timeline), expired.map(|expired| format::parts_bound(timeline, expired.log_from))),
-        (format::clock_folder(timeline), expired.map(|expired| format::clock_bound(timeline, expired.log_from))),
-    ];
-    for (folder, bound) in folders {
+    // Returns the objects that stay, as far as the last page has them.
+    let mut take_before = |folder: String, bound: Option<String>| -> Result<Vec<Listed>, Error> {
+        let is_expired = |object: &Listed| bound.as_ref().is_none_or(|bound| object.name < *bound);
         let mut after = String::new();
         loop {
-            let mut page = bucket.list(&folder, &after, NAMES.get())?;
-            page.retain(|object| bound.as_ref().is_none_or(|bound| object.name < *bound));
-            let Some(last) = page.last() else { break };
+            let (page, rest) =
+                bucket.list(&folder, &after, NAMES.get())?.into_iter().partition::<Vec<_>, _>(is_expired);
+            let Some(last) = page.last() else { return Ok(rest) };
             after.clone_from(&last.name);
             take(&page)?;
             if page.len() < NAMES.get() {
-                break;
+                return Ok(rest);
             }
         }
-    }
+    };
+    let staying = take_before(format::snapshots_folder(timeline), expired.map(|expired| expired.kept.name(timeline)))?;
+    // A request that had timed out may have completed a snapshot that the caller does not know.
+    let needed = staying.iter().filter_map(|object| Some(Snapshot::parse(timeline, &object.name)?.log_from));
+    let needed = needed.filter(|_| !mutation!(RetentionCutsChain));
+    let log_from = expired.map(|expired| needed.fold(expired.log_from, u64::min));
+    take_before(format::log_folder(timeline), log_from.map(|index| format::log_name(timeline, index)))?;
+    take_before(format::parts_folder(timeline), log_from.map(|index| format::parts_bound(timeline, index)))?;
+    take_before(format::clock_folder(timeline), log_from.map(|index| format::clock_bound(timeline, index)))?;
     if expired.is_none() {
         take(&[Listed { name: format::timeline_name(timeline), bytes: 0 }])?;
     }

@@ -79,11 +79,16 @@ impl Component for Archive {
         // A deposed leader began a timeline, because it counted its wait from before the archive was ahead of it.
         11_131,
         // A time restored too old a state, where a deposed leader had continued its successor's objects.
-        11_618, // The same, where a gap had taken the name of a lost object.
+        11_618,
+        // The same, where a gap had taken the name of a lost object.
         12_437,
         // A deposed leader began a timeline, because its successor had archived only entries of the older term.
-        14_489, // A follower reported for ever on a timeline that the leader did not continue.
-        14_976, 20_851,
+        14_489,
+        // A follower reported for ever on a timeline that the leader did not continue.
+        14_976,
+        20_851,
+        // Retention removed the parts of a snapshot that a late request had completed since the last survey.
+        179_888_332_994,
     ];
     const MOST_STEPS: u64 = 50;
     const OPERATIONS: &[Operation<Archive>] = &[
