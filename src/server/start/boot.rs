@@ -126,7 +126,8 @@ async fn check_for_clone(
         return Ok(Some(Damage { part: Part::Log, reason, is_old_copy: true }));
     }
     if membership.members().count() > 1 || config.replica {
-        let way = "a new member needs an empty directory; to move a member, stop it, and copy its directory anew";
+        let way = "a new member needs an empty directory; to move a member, give it the new peer URL with \
+                   `lockstepctl member update`, stop it, and copy its directory anew";
         return Err(with_doctor(format!("{reason}: {way}")).into());
     }
     let advice = "to join the first, move this data directory aside, and use `lockstepctl member add`";
