@@ -126,7 +126,7 @@ impl Files {
     }
 
     /// Whether these are restored files whose identity does not yet tell their cluster from the former one.
-    pub(super) fn is_fresh_restore(&self) -> bool {
+    pub fn is_fresh_restore(&self) -> bool {
         let has_no_entries = || self.log().is_some_and(|log| log.snapshot == (log.last_index, 1));
         self.peers().is_none() && self.has_unused_log()
             || !self.former().is_empty()

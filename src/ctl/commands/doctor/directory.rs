@@ -58,8 +58,8 @@ pub(super) fn member(facts: &Directory, name: String, peer_urls: Vec<String>) ->
         history_began: facts.history.beginning().to_owned(),
         waiting: kinds.min().map(|(_, kind)| Waiting { kind: kind.to_owned(), reason: String::new() }),
         disk_free_bytes: facts.free_bytes.first().map(|(_, free)| *free),
-        // A store is fetched only from noted peers.
-        auto_repair: !facts.peer_urls.is_empty(),
+        // A store is fetched only from noted peers, and not if that could undo a restore.
+        auto_repair: !facts.peer_urls.is_empty() && !facts.is_fresh_restore,
         data_dir: Some(facts.data_dir.clone()),
         wal_dir: facts.wal_dir.clone(),
         members,

@@ -39,6 +39,7 @@ pub(super) struct Directory {
     /// Those of the other members, as it has noted them.
     pub peer_urls: Vec<String>,
     pub has_member_dir: bool,
+    pub is_fresh_restore: bool,
     /// A recovery has made a new cluster without this member.
     pub is_left_out: bool,
     /// If the directory is empty: the subdirectory with the store that was last put aside.
@@ -211,6 +212,7 @@ impl Directory {
         }
         self.history = self.history.or_later(files.history().unwrap_or_default());
         self.is_left_out = files.is_left_out();
+        self.is_fresh_restore = files.is_fresh_restore();
         self.faults.extend(files.divergence().map(Fault::Diverged));
         let Some(Damage { part, reason, is_old_copy }) = files.damage() else { return };
         let text = format!("The member has stopped because of damage: {reason}");

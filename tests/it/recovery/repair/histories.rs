@@ -166,6 +166,23 @@ fn a_member_whose_flags_name_only_itself_serves_no_second_cluster() {
 }
 
 #[test]
+fn the_doctor_advises_no_repair_that_a_fresh_restore_refuses() {
+    let mut cluster = Cluster::lockstep(3, &[]);
+    save(&cluster);
+    cluster.members.iter_mut().for_each(Process::kill);
+    (0..3).for_each(|i| restore(&mut cluster, i, "good.db", None));
+    let early = &mut cluster.members[2];
+    early.spawn();
+    eventually("it has noted its peers", || early.data_dir.join("member/peers.json").exists());
+    early.kill();
+    fs::write(early.data_dir.join(STORE_PATH), noise(8_192)).expect("the store");
+    cluster.members[..2].iter_mut().for_each(Process::spawn);
+    cluster.members[..2].iter_mut().for_each(Process::wait_ready);
+    let said = at(&cluster, 0).run("doctor --data-dir m2.etcd").stdout;
+    assert!(said.contains("next step: Replace "), "{said}");
+}
+
+#[test]
 fn a_restored_store_does_not_start_on_the_former_log() {
     let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[]).expect("lockstepd");
     let wal_dir = format!("--wal-dir={}", cluster.dir().join("log").display());
