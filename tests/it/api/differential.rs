@@ -237,13 +237,7 @@ fn ask(pair: &mut Pair, request: &Request, step: u64, at: &mut Position, tally: 
     };
     *tally.entry(format!("{kind} {outcome}")).or_default() += 1;
     if let Ok(response) = left {
-        at.rev = response.header().revision;
-        if let Response::HashKv(r) = &response {
-            at.compact_rev = r.compact_revision;
-        }
-        if let Request::Compact(r) = request {
-            at.compact_rev = r.revision;
-        }
+        at.advance(request, &response);
     }
     Ok(())
 }

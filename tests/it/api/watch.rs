@@ -365,10 +365,7 @@ fn compare_sequence(etcd: &mut Process, ours: &mut Process, sequence: u64) -> u6
             reconcile(&request, (etcd.release(), &mut l), (ours.release(), &mut r));
             assert_eq!(l, r, "sequence {sequence}, step {step}: {request:?}");
             if let Ok(response) = left {
-                at.rev = response.header().revision;
-                if let Request::Compact(compaction) = &request {
-                    at.compact_rev = compaction.revision;
-                }
+                at.advance(&request, &response);
             }
         }
         if rng.next_u32() % 6 == 0 {

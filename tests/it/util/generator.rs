@@ -11,7 +11,7 @@ use lockstep::proto::etcdserverpb::*;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
-use super::target::{LEASE_TTL_S, Request};
+use super::target::{LEASE_TTL_S, Request, Response};
 
 /// Leases that the test grants before the first step, if the server implements leases. Steps may revoke them.
 pub const LEASES: [i64; 2] = [7001, 7002];
@@ -27,6 +27,24 @@ pub struct Position {
     pub compact_rev: i64,
     /// Whether `LEASES` were granted before the first step.
     pub leases: bool,
+    /// The newest revision that may have deleted a key and put it again. A compaction at such a revision makes etcd
+    /// lose the key, and exit.
+    pub uncompactable_rev: i64,
+}
+
+impl Position {
+    pub fn advance(&mut self, request: &Request, response: &Response) {
+        let is_first = self.rev == 0;
+        self.rev = response.header().revision;
+        if is_first || matches!(request, Request::Txn(txn) if deletes_from_key(txn)) {
+            self.uncompactable_rev = self.uncompactable_rev.max(self.rev);
+        }
+        match (request, response) {
+            (Request::Compact(compaction), _) => self.compact_rev = compaction.revision,
+            (_, Response::HashKv(hash)) => self.compact_rev = hash.compact_revision,
+            _ => {}
+        }
+    }
 }
 
 /// Restrictions on a txn, which also hold for its nested txns.
@@ -197,7 +215,7 @@ impl Source {
     }
 
     fn compaction(&mut self) -> CompactionRequest {
-        let Position { rev, compact_rev, .. } = self.at;
+        let Position { rev, compact_rev, uncompactable_rev, .. } = self.at;
         let revision = match self.below(10) {
             0 => compact_rev,
             1 => self.pick(&[-1, 0, 1, i64::MAX]),
@@ -205,6 +223,7 @@ impl Source {
             3 => rev,
             _ => rev - i64::from(self.below(15)),
         };
+        let revision = if revision > compact_rev.max(1) { revision.max(uncompactable_rev + 1) } else { revision };
         CompactionRequest { revision, physical: self.percent(50) }
     }
 
@@ -324,6 +343,14 @@ impl Source {
         success.push(RequestOp { request: Some(Op::RequestTxn(nested)) });
         TxnRequest { success, ..Default::default() }
     }
+}
+
+fn deletes_from_key(txn: &TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+        Some(request_op::Request::RequestDeleteRange(delete)) => delete.range_end == "\0",
+        Some(request_op::Request::RequestTxn(txn)) => deletes_from_key(txn),
+        _ => false,
+    })
 }
 
 /// The end of the range of all keys with this prefix.

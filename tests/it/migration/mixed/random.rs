@@ -14,7 +14,7 @@ use crate::util::client::Client;
 use crate::util::generator::{self, LEASES, Position};
 use crate::util::oracle::Etcd;
 use crate::util::soak::{self, number};
-use crate::util::target::{LEASE_TTL_S, Request, Response, send};
+use crate::util::target::{LEASE_TTL_S, Request, send};
 
 /// Requests in each half of a round: without authentication, and with users.
 const STEPS: u64 = 120;
@@ -85,10 +85,7 @@ fn change_keys(clients: &[Client], round: (u64, u64), release: Etcd, draw: &mut 
         let answer = send(client, &request);
         if let Ok(response) = &answer {
             succeeded += 1;
-            at.rev = response.header().revision;
-            if let Response::HashKv(hash) = response {
-                at.compact_rev = hash.compact_revision;
-            }
+            at.advance(&request, response);
         }
         if is_each() {
             agree(clients, &format!("{what}, step {step}: {request:?} was answered with {answer:?}"));
