@@ -85,8 +85,10 @@ pub fn locate(bucket: &dyn Bucket, contents: &Contents, unix_ms: u64) -> Result<
         pauses.retain(|pause| pause.undone_by(&runs, |_| JUMP_MS).is_none());
     }
     // A shorter jump looks like a quiet time. So it is not ignored, but it does not vouch for a time either.
+    // Nor does a long jump into which the clock returns: a new leader may have missed how far it went back.
     if let [only] = &pauses[..]
-        && let Some(run) = only.undone_by(&runs, |step_ms| JUMP_MS.min(step_ms / 2))
+        && let is_long = only.until_ms.saturating_sub(only.before.unix_ms) > JUMP_MS
+        && let Some(run) = only.undone_by(&runs, |step_ms| if is_long { 0 } else { JUMP_MS.min(step_ms / 2) })
     {
         let last = (run.stretch.snapshots[0].log_from, run.last_index);
         let before_step = catalog::last_where(bucket, timeline, last, &|_| true)?.map(|end| end.moment);
@@ -188,7 +190,7 @@ impl Run<'_> {
 impl Pause {
     /// The run after which the clock goes back over a part of this pause. `least_ms` gets the size of that step, and
     /// returns the size of the part.
-    fn undone_by<'a>(&self, runs: &'a [Run<'a>], least_ms: fn(u64) -> u64) -> Option<&'a Run<'a>> {
+    fn undone_by<'a>(&self, runs: &'a [Run<'a>], least_ms: impl Fn(u64) -> u64) -> Option<&'a Run<'a>> {
         let pair = runs.windows(2).find(|pair| {
             let (from_ms, to_ms) = (pair[0].last_ms, pair[1].first_ms());
             let part_ms = self.until_ms.min(from_ms).saturating_sub(self.before.unix_ms.max(to_ms));

@@ -89,6 +89,8 @@ impl Component for Archive {
         20_851,
         // Retention removed the parts of a snapshot that a late request had completed since the last survey.
         179_888_332_994,
+        // A time within a jump restored too old a state, where the clock had returned there just before a restart.
+        2_902_109_710,
     ];
     const MOST_STEPS: u64 = 50;
     const OPERATIONS: &[Operation<Archive>] = &[
