@@ -75,6 +75,8 @@ struct Peer {
 impl Component for Rejoin {
     const NAME: &str = "rejoin";
     const FIXED_SEEDS: u64 = 200;
+    // The member gave up although it had a place, because its last sponsor lost the flag between two requests.
+    const REGRESSIONS: &[u64] = &[2_902_106_081];
     const MOST_STEPS: u64 = 120;
     const OPERATIONS: &[Operation<Rejoin>] = &[
         ("go on", 16, |rejoin, random| (0..random.between(1, 9)).for_each(|_| rejoin.step(100, random))),

@@ -361,6 +361,8 @@ impl Patient {
             return self.give_up(why);
         }
         if self.round.take().is_some_and(|round| round.unsponsored.is_some()) {
+            // Even if all peers refuse now, the next survey may find that place again.
+            self.round().may_succeed_later = true;
             return self.ask_next(age_ms);
         }
         match self.goal {
