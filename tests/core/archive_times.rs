@@ -1,7 +1,7 @@
 //! Restores by time that have given the state of another time, and reported success.
 
 use lockstep_core::member::archive::catalog::{Contents, Stretch};
-use lockstep_core::member::archive::format::{self, End, Header, Kind, Segment, Snapshot};
+use lockstep_core::member::archive::format::{self, ClockStep, End, Header, Kind, Segment, Snapshot};
 use lockstep_core::member::archive::times::{self, Located};
 use lockstep_core::member::moments::Moment;
 use lockstep_core::ports::bucket::Bucket;
@@ -21,6 +21,10 @@ fn locate(segments: impl IntoIterator<Item = Segment>, later: &[Snapshot], unix_
     for segment in segments {
         let first = segment.entries[0].index();
         let kind = Kind::Log { first, previous: end.witness.hash };
+        let step = ClockStep { first, from_ms: end.moment.unix_ms, to_ms: segment.moments[0].unix_ms };
+        if step.to_ms < step.from_ms {
+            bucket.create(&step.name(0), b"{}", &[]).expect("a free name");
+        }
         end = end.after(&segment);
         let header = Header { kind, end }.encode();
         bucket.create(&format::log_name(0, first), &header, &segment.encode()).expect("a free name");
@@ -56,4 +60,18 @@ fn a_snapshot_that_is_older_than_the_log_before_it_vouches_for_no_time() {
     // A step of less than a second is never recorded.
     let misdated = Snapshot { moment: Moment { unix_ms: 6_300, ..moment(7) }, log_from: 8 };
     assert_eq!(locate(segments(), &[misdated], 6_400), Located::At(6));
+}
+
+/// The clock goes back by 20 seconds, shortly before or after a pause of an hour.
+#[test]
+fn only_a_later_step_makes_a_long_pause_uncertain() {
+    let middle = |seconds: [u64; 4]| {
+        let segments = (2..).zip(seconds).map(|(index, second)| Segment {
+            moments: vec![Moment { unix_ms: 1_000 * second, ..moment(index) }],
+            entries: vec![entry(index, 1)],
+        });
+        locate(segments, &[], 1_800_000)
+    };
+    assert_eq!(middle([50, 30, 43, 3_600]), Located::At(4));
+    assert_eq!(middle([2, 3_600, 3_613, 3_593]), Located::After(moment(2)));
 }

@@ -18,6 +18,7 @@
 //! * The clock may jump forward and back: entries are dated 10:00:00, then a month later, then 10:00:05. Those five
 //!   seconds are refused, and the month after them can be restored as usual. If such a jump is shorter than two
 //!   minutes, all the times that it spans are refused.
+//! * A longer pause, such as a downtime, is refused if the clock later goes back into it: it may have been a jump.
 //!
 //! Only entries show a step. The times between the last entry and a step back therefore count as their second
 //! occurrence. A snapshot stands for no time that the log objects before it have passed, and for none at all if it is
@@ -88,7 +89,10 @@ pub fn locate(bucket: &dyn Bucket, contents: &Contents, unix_ms: u64) -> Result<
     // Nor does a long jump into which the clock returns: a new leader may have missed how far it went back.
     if let [only] = &pauses[..]
         && let is_long = only.until_ms.saturating_sub(only.before.unix_ms) > JUMP_MS
-        && let Some(run) = only.undone_by(&runs, |step_ms| if is_long { 0 } else { JUMP_MS.min(step_ms / 2) })
+        && let later = &runs[runs.partition_point(|run| run.last_index <= only.before.index)..]
+        && let Some(run) = only
+            .undone_by(&runs, |step_ms| JUMP_MS.min(step_ms / 2))
+            .or(only.undone_by(later, |_| 0).filter(|_| is_long))
     {
         let last = (run.stretch.snapshots[0].log_from, run.last_index);
         let before_step = catalog::last_where(bucket, timeline, last, &|_| true)?.map(|end| end.moment);
@@ -190,7 +194,7 @@ impl Run<'_> {
 impl Pause {
     /// The run after which the clock goes back over a part of this pause. `least_ms` gets the size of that step, and
     /// returns the size of the part.
-    fn undone_by<'a>(&self, runs: &'a [Run<'a>], least_ms: impl Fn(u64) -> u64) -> Option<&'a Run<'a>> {
+    fn undone_by<'a>(&self, runs: &'a [Run<'a>], least_ms: fn(u64) -> u64) -> Option<&'a Run<'a>> {
         let pair = runs.windows(2).find(|pair| {
             let (from_ms, to_ms) = (pair[0].last_ms, pair[1].first_ms());
             let part_ms = self.until_ms.min(from_ms).saturating_sub(self.before.unix_ms.max(to_ms));
