@@ -68,7 +68,14 @@ pub(super) fn member(facts: &Directory, name: String, peer_urls: Vec<String>) ->
         ..Status::default()
     };
     let (has_no_files, aside) = (!facts.has_member_dir, facts.aside.clone());
-    Member { status, is_stopped: true, has_no_files, aside, ..Member::default() }
+    Member {
+        status,
+        is_stopped: true,
+        has_no_files,
+        is_fresh_restore: facts.is_fresh_restore,
+        aside,
+        ..Member::default()
+    }
 }
 
 /// `own` is the [`member`] of the directory, and is in `view`. Returns the plan.

@@ -37,6 +37,8 @@ pub(super) struct Member {
     pub is_stopped: bool,
     /// Its data directory has nothing to move aside.
     pub has_no_files: bool,
+    /// It is restored, and has not served. If it is damaged, it exits whatever its flags are.
+    pub is_fresh_restore: bool,
     /// The subdirectory to which its only data has been moved.
     pub aside: Option<PathBuf>,
     /// Its newest scheduled backup or its etcd's database, and the revision of that.

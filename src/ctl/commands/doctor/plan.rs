@@ -269,7 +269,10 @@ impl Planner<'_> {
         // A waiting member tells its position, so the copies can be compared if the others cannot start either. An
         // empty member must not be started alone: it might bootstrap a cluster.
         let can_wait = |member: &&Member| member.is_stopped && (!member.is_empty() || view.running().next().is_some());
-        let exits = |member: &Member| ["removed", "diverged", "clone", "etcd"].iter().any(|kind| member.waits_as(kind));
+        let exits = |member: &Member| {
+            ["removed", "diverged", "clone", "etcd"].iter().any(|kind| member.waits_as(kind))
+                || member.is_fresh_restore && (member.waits_as("store") || member.waits_as("log"))
+        };
         if let Some(stopped) = view.all().filter(|member| !exits(member)).find(can_wait) {
             let start = Step::start(stopped.name(), vec!["--auto-rejoin=true".to_owned()]);
             next.steps.insert(0, start.noting("It waits for a quorum, and tells how far its files go"));

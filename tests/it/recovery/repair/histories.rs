@@ -176,6 +176,8 @@ fn the_doctor_advises_no_repair_that_a_fresh_restore_refuses() {
     eventually("it has noted its peers", || early.data_dir.join("member/peers.json").exists());
     early.kill();
     fs::write(early.data_dir.join(STORE_PATH), noise(8_192)).expect("the store");
+    let said = at(&cluster, 0).run("doctor --data-dir m2.etcd").stdout;
+    assert!(said.contains("next step: Start ") && !said.contains("It waits for a quorum"), "{said}");
     cluster.members[..2].iter_mut().for_each(Process::spawn);
     cluster.members[..2].iter_mut().for_each(Process::wait_ready);
     let said = at(&cluster, 0).run("doctor --data-dir m2.etcd").stdout;
