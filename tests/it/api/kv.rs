@@ -366,3 +366,14 @@ fn requests_that_are_too_large() {
         assert!(ours[1].1.contains("larger than max"), "{ours:?}");
     }
 }
+
+/// A real etcd loses the key, and exits.
+#[test]
+fn a_compaction_keeps_a_key_that_its_revision_has_deleted_and_put() {
+    let cluster = Cluster::lockstep(1, &[]);
+    let client = cluster.client(0);
+    let revision = client.set("k", "1") + 1;
+    client.txn(txn(vec![op_delete("a", "\0"), op_put("k", "2")])).expect("the txn");
+    client.compact(CompactionRequest { revision, physical: true }).expect("the compaction");
+    assert_eq!(client.value("k"), Some(bytes("2")));
+}
