@@ -64,7 +64,7 @@ fn a_snapshot_that_is_older_than_the_log_before_it_vouches_for_no_time() {
 
 /// The clock goes back by 20 seconds, shortly before or after a pause of an hour.
 #[test]
-fn only_a_later_step_makes_a_long_pause_uncertain() {
+fn a_small_overlap_with_a_long_pause_counts_only_for_a_later_step() {
     let middle = |seconds: [u64; 4]| {
         let segments = (2..).zip(seconds).map(|(index, second)| Segment {
             moments: vec![Moment { unix_ms: 1_000 * second, ..moment(index) }],
