@@ -37,7 +37,7 @@ pub(super) struct Member {
     pub is_stopped: bool,
     /// Its data directory has nothing to move aside.
     pub has_no_files: bool,
-    /// It is restored, and has not served. If it is damaged, it exits whatever its flags are.
+    /// Its files show a restore that has not served. Such a member asks no peer for a repair.
     pub is_fresh_restore: bool,
     /// The subdirectory to which its only data has been moved.
     pub aside: Option<PathBuf>,
