@@ -11,7 +11,9 @@ pub(super) fn audit(site: &mut Site, id: u64, has_probed: bool) -> Result<(), Fa
     let voters = site.voters();
     let is_plain = site.knobs.spares + site.knobs.plain_member == 0;
     let Some(health) = health::settled(site, 2).filter(|it| is_plain && it.members.is_empty()) else { return Ok(()) };
-    if health.links.is_empty() && !site.leaders().is_empty() && health::settled(site, 5).is_some() {
+    // A member that has missed its own removal gets no answers. Unlike real peers, simulated ones do not tell it.
+    let has_leader = || site.cluster.belongs(id) && !site.leaders().is_empty();
+    if health.links.is_empty() && has_leader() && health::settled(site, 5).is_some() {
         let carries = site.machine(id).member.relay().is_some_and(|it| !it.stranded_without(id, &voters).is_empty());
         if has_probed || carries {
             return fail("needless probes", format!("member {id} probes or relays, but all links have long worked"));
