@@ -316,6 +316,10 @@ pub trait Checker {
     fn name(&self) -> &'static str;
 
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection>;
+
+    /// A member proposes to remove this one. This is no event, because [`Seen`] is released, and can gain no variant.
+    #[doc(hidden)]
+    fn removal_proposed(&mut self, _member: u64) {}
 }
 
 /// What a checker found wrong.

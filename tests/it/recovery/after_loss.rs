@@ -129,10 +129,9 @@ fn a_start_with_a_wrong_log_directory_does_not_create_it() {
 fn a_removed_member_names_the_way_to_its_data() {
     let mut cluster = Cluster::lockstep(2, &["--strict-reconfig-check=false", STEADY]);
     cluster.set(0, "k", "v");
-    // A leader always applies its own removal.
     let removed = cluster.leader();
     let id = cluster.member_id(removed);
-    let _ = cluster.client(removed).member_remove(MemberRemoveRequest { id });
+    cluster.client(removed).member_remove(MemberRemoveRequest { id }).expect("it applies its own removal");
     cluster.members[removed].wait_end();
     cluster.members[1 - removed].kill();
 

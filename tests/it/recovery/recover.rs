@@ -312,24 +312,25 @@ fn a_restore_to_an_earlier_revision_counts_as_a_successor() {
 #[test]
 fn a_survivor_whose_log_removes_it_is_not_restarted() {
     // The leader keeps its role for long enough to append the removal.
-    let mut cluster = Cluster::lockstep(2, &["--strict-reconfig-check=false", "--election-timeout=4000"]);
+    let mut cluster = Cluster::lockstep(3, &["--strict-reconfig-check=false", "--election-timeout=4000"]);
+    let others = |leader| (0..3).filter(move |nth| *nth != leader);
     // On a busy machine, the request can come too late.
     let leader = eventually("a removal that is appended and not committed", || {
         let leader = cluster.leader();
         let ctl = at(&cluster, leader);
         ctl.attempt("put a 1").ok()?;
         let id = ctl.json("endpoint status")[0]["Status"]["header"]["member_id"].as_u64().expect("an id");
-        cluster.members[1 - leader].signal(libc::SIGSTOP);
+        others(leader).for_each(|nth| cluster.members[nth].signal(libc::SIGSTOP));
         ctl.with("ETCDCTL_COMMAND_TIMEOUT", "2s").run(&format!("member remove {id:x}"));
         wait_for_no_leader(&cluster, leader);
         let page = http_get(&cluster.members[leader].client_url(), "/lockstep/recovery");
         if page.is_some_and(|(_, page)| page.contains("\"is_leaving\":true")) {
             return Some(leader);
         }
-        cluster.members[1 - leader].signal(libc::SIGCONT);
+        others(leader).for_each(|nth| cluster.members[nth].signal(libc::SIGCONT));
         None
     });
-    cluster.members[1 - leader].kill();
+    others(leader).for_each(|nth| cluster.members[nth].kill());
     at(&cluster, leader).fails("cluster recover --yes", "its log ends its own membership");
     wait_for_no_leader(&cluster, leader);
 }

@@ -205,4 +205,8 @@ impl Checker for Availability {
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
         self.check(now_us, seen).map_err(|it| Objection { story: format!("{}{}", it.story, self.cluster), ..it })
     }
+
+    fn removal_proposed(&mut self, member: u64) {
+        self.leadership.unwanted.insert(member);
+    }
 }

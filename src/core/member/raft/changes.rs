@@ -9,7 +9,7 @@
 //! the other members might not know yet that the removal is committed, and might need the vote of the removed
 //! leader to elect a new one. So the leader first waits until another voter knows that the removal is committed,
 //! and transfers its leadership to that voter. Only then is raft-rs told of the removal, because it does not expect
-//! to lead a cluster that it is not part of.
+//! to lead a cluster that it is not part of. With two voters that is not enough: see [`last_voter`].
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -20,11 +20,16 @@ use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, Messa
 use raft::{Raft, StateRole};
 
 use super::consensus::Proposal;
+use super::last_voter;
 use super::log::Log;
 use crate::ports::clock::Instant;
 
 /// The maximal number of changes in the queue. Further changes are dropped, as if their messages had been lost.
 const MAX_WAITING: usize = 64;
+/// The expiry of a peer's change, which waits as long as this member leads.
+const FORWARDED: Instant = Instant(u64::MAX);
+/// How long a peer's change may wait for the next leader. The peer cannot withdraw it.
+const PASS_ON_MS: u64 = 5_000;
 /// A removed leader transfers its leadership. If the transfer has not succeeded after this many ticks, it tries
 /// again.
 const RETRY_TICKS: u64 = 3;
@@ -80,7 +85,9 @@ impl Changes {
         while let Some(change) = self.waiting.front().filter(|_| raft.leader_id != 0) {
             let data = change.data.clone();
             let is_taken = match led {
-                Some(_) => self.may_append(raft) && append(raft, data),
+                Some(_) if !self.may_append(raft) => false,
+                Some(_) if let Some(to) = last_voter::must_lead(raft, &data) => return self.hand_over(now, raft, to),
+                Some(_) => append(raft, data),
                 None => raft.step(forwarded(data, raft.id, context())).is_ok(),
             };
             if !is_taken {
@@ -89,6 +96,15 @@ impl Changes {
             }
             self.waiting.pop_front();
         }
+    }
+
+    /// Transfers the leadership. The first change stays in the queue, to be forwarded to the next leader.
+    fn hand_over(&mut self, now: Instant, raft: &mut Raft<Log>, to: u64) {
+        let change = &mut self.waiting[0];
+        if change.expires == FORWARDED {
+            (change.term, change.expires) = (None, Instant(now.0 + PASS_ON_MS));
+        }
+        let _ = raft.step(Message { msg_type: MessageType::MsgTransferLeader, from: to, ..Default::default() });
     }
 
     /// Moves the membership changes in a forwarded proposal from the message to the queue, where they wait until
@@ -102,7 +118,7 @@ impl Changes {
             .partition(|entry| entry.get_entry_type() == EntryType::EntryNormal);
         message.entries = kept.into();
         for Entry { data, .. } in changes {
-            self.push(Proposal { data, expires: Instant(u64::MAX), term: Some(raft.term) });
+            self.push(Proposal { data, expires: FORWARDED, term: Some(raft.term) });
         }
     }
 

@@ -10,9 +10,10 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 use lockstep_proto::raftpb;
-use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
+use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 use super::prepared::Prepared;
@@ -258,6 +259,13 @@ impl Log {
     pub(super) fn in_memory(&self, low: u64, high: u64) -> impl Iterator<Item = &Entry> {
         let first = self.cache.front().expect("not empty").index;
         self.cache.range((low - first) as usize..(high - first) as usize)
+    }
+
+    /// The membership changes with these indexes, as far as they are in memory.
+    pub(super) fn changes(&self, indexes: RangeInclusive<u64>) -> impl Iterator<Item = &Entry> {
+        let older = self.cache.front().map_or(0, |first| indexes.start().saturating_sub(first.index));
+        let entries = self.cache.iter().skip(older as usize).take_while(move |entry| entry.index <= *indexes.end());
+        entries.filter(|entry| entry.get_entry_type() == EntryType::EntryConfChange)
     }
 }
 

@@ -22,6 +22,8 @@
 //!   they may be proposed ([`changes`]).
 //! * raft-rs panics if it leads a cluster that it was removed from. So a removed leader first transfers its
 //!   leadership, and only then tells raft-rs of the removal ([`changes`]).
+//! * If one of two voters is removed and stops, the other may wait for its vote for ever. So the one that stays commits
+//!   the removal ([`last_voter`]).
 //! * raft-rs reads the log synchronously, but consensus must not wait for the disk. So entries that are no longer in
 //!   memory are fetched from the write-ahead log, asynchronously ([`log`]).
 //! * raft-rs returns committed entries, and a follower's forwarded requests, only after this member's fsync. So that a
@@ -53,7 +55,7 @@
 //! fsyncs      pipeline, leader_disk_slow, applied_early
 //! boot        log_too_short, log_missing, wiped
 //! appends     batch_append, rejection_late, fetch_two, release_quorum_checked
-//! membership  member_changes, leader_leaves
+//! membership  member_changes, leader_leaves, last_voter
 //! snapshots   snapshot_again, snapshot_overtaken, join_after_snapshot
 //! ```
 
@@ -61,6 +63,7 @@ mod changes;
 mod consensus;
 mod followers;
 mod inbound;
+mod last_voter;
 mod log;
 mod pace;
 mod prepared;

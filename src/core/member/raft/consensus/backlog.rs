@@ -108,7 +108,7 @@ impl Consensus {
         if (self.paces.log.waited < BYPASS_TICKS && !self.standing.is_blocked) || self.stopped {
             return;
         }
-        let leads = self.node.raft.state == StateRole::Leader && self.is_vote_durable();
+        let leads = self.node.raft.state == StateRole::Leader && self.is_vote_durable() && !self.must_write_commit();
         let may_propose = self.is_vote_durable() || self.has_taken_part();
         let mut at_once = Vec::new();
         for message in std::mem::take(&mut self.node.raft.msgs) {

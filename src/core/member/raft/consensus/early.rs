@@ -32,12 +32,14 @@ pub(super) struct Early {
     passed: u64,
     /// The size of the entries between the two.
     bytes: u64,
+    /// The number of a persist, and the committed entries that wait for it.
+    withheld: Option<(u64, Vec<Entry>)>,
 }
 
 impl Early {
     /// The state after boot or after a snapshot, when the store has all entries up to `index`.
     pub(super) fn at(index: u64) -> Early {
-        Early { durable: index, passed: index, bytes: 0 }
+        Early { durable: index, passed: index, bytes: 0, withheld: None }
     }
 
     pub(super) fn passed(&self) -> u64 {
@@ -48,8 +50,22 @@ impl Early {
         self.passed > self.durable
     }
 
+    /// Makes [`Early::pass_durable`] keep its entries until this persist is durable.
+    pub(super) fn withhold_until(&mut self, number: u64) {
+        self.withheld.get_or_insert_default().0 = number;
+    }
+
+    pub(super) fn persisted(&mut self, number: u64, effects: &mut Vec<Effect>) {
+        if let Some((_, entries)) = self.withheld.take_if(|(awaited, _)| *awaited <= number) {
+            self.pass_durable(&entries, effects);
+        }
+    }
+
     /// Takes the entries that raft-rs returns as committed, and passes on those that were not passed on early.
     pub(super) fn pass_durable(&mut self, entries: &[Entry], effects: &mut Vec<Effect>) {
+        if let Some((_, withheld)) = &mut self.withheld {
+            return withheld.extend_from_slice(entries);
+        }
         let Some(last) = entries.last() else { return };
         let (early, new) = entries.split_at(entries.partition_point(|entry| entry.index <= self.passed));
         self.bytes = self.bytes.saturating_sub(early.iter().map(cost).sum());

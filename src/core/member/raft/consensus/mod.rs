@@ -51,6 +51,7 @@ use self::vacancy::Signs;
 use super::changes::Changes;
 use super::followers::Followers;
 use super::inbound;
+use super::last_voter;
 use super::log::Log;
 use super::pace::{Limits, Paces};
 pub use super::reads::ReadRequest;
@@ -87,9 +88,11 @@ pub struct Consensus {
     /// The `Ready`s of raft-rs that are not complete yet, oldest first.
     unpersisted: VecDeque<UnpersistedReady>,
     /// The newest term and vote that had to be persisted, and (in `latest_vote_persist`) the number of that
-    /// persist.
+    /// persist, or of a later one that [`Consensus::must_write_commit`] has asked for.
     latest_vote: (u64, u64),
     latest_vote_persist: u64,
+    /// The commit index as of the last `Ready`.
+    latest_commit: u64,
     leader: u64,
     /// The last leader and its term, until this member has been without one for an election time-out.
     recent_leader: Option<(u64, u64)>,
@@ -198,6 +201,7 @@ impl Consensus {
             RawNode::new(&raft_config, log, &logger).map_err(|e| format!("raft refuses the state on disk: {e}"))?;
         let mut consensus = Consensus {
             drawn_for: (node.raft.term, node.raft.state),
+            latest_commit: node.raft.raft_log.committed,
             node,
             election_timeout: 0,
             sequence: 0,
@@ -506,6 +510,7 @@ impl Consensus {
             sometimes!("message dropped because the backlog was full");
             return;
         }
+        last_voter::spoil_candidacy(&self.node.raft, &mut inbound);
         match inbound.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
                 if mutation!(LearnerRefusesToVote) && !self.node.raft.promotable() =>
@@ -775,6 +780,11 @@ impl Consensus {
         self.election_timeout = (ticks + self.config.dice.roll(self.config.id, ticks)) as usize;
     }
 
+    /// Whether the commit index has just passed an entry that makes this member the [`last_voter`].
+    fn must_write_commit(&self) -> bool {
+        last_voter::removes_partner(&self.node.raft, self.latest_commit + 1..=self.node.raft.raft_log.committed)
+    }
+
     fn handle_readies(&mut self, effects: &mut Vec<Effect>) {
         while self.node.has_ready() && !self.stopped {
             let mut ready = self.node.ready();
@@ -788,6 +798,12 @@ impl Consensus {
                 self.latest_vote = (state.term, state.vote);
                 self.latest_vote_persist = number;
             }
+            let writes_commit = self.must_write_commit();
+            self.latest_commit = self.node.raft.raft_log.committed;
+            if writes_commit {
+                self.latest_vote_persist = number;
+                self.early.withhold_until(number);
+            }
             // A leader sends the messages from `take_messages` before its own write is durable. But if its term or
             // vote has just changed, they must wait until the new term and vote are durable.
             let vote_is_durable = self.latest_vote_persist < number
@@ -797,7 +813,8 @@ impl Consensus {
                 at_once.reverse();
             }
             let mut held = self.outbound(ready.persisted_messages());
-            let writes = if mutation!(VoteNotDurable) { !ready.entries().is_empty() } else { ready.must_sync() };
+            let writes = writes_commit
+                || if mutation!(VoteNotDurable) { !ready.entries().is_empty() } else { ready.must_sync() };
             sometimes!(!vote_is_durable && !at_once.is_empty(), "new leader's messages waited for its term's fsync");
             let is_early = vote_is_durable && writes && !at_once.is_empty();
             sometimes!(is_early, "leader's append left before its own fsync");
@@ -902,6 +919,7 @@ impl Consensus {
         if !messages.is_empty() {
             effects.push(Effect::Send(messages));
         }
+        self.early.persisted(done, effects);
         self.release(effects);
     }
 
