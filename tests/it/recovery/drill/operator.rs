@@ -119,7 +119,9 @@ impl Operator<'_> {
     }
 
     fn start(&mut self, i: usize, flags: &[&str]) {
-        if self.site.runs(i) || self.site.gone.contains(&i) {
+        // The member may have exited while `doctor` ran. Its error is read before the same start is repeated.
+        let is_repeat = flags.is_empty() && self.started.iter().any(|(started, _)| *started == i);
+        if is_repeat || self.site.runs(i) || self.site.gone.contains(&i) {
             return;
         }
         self.transcript += &format!("start m{i} {}\n", flags.join(" "));
