@@ -79,7 +79,7 @@ fn at_time<'a>(
         [(one, Located::At(index))] => Ok((one, Target::Index(index))),
         [(one, Located::After(before))] => {
             let why = ": after a change of leader, a restart or a jump of the clock, the time of the next write is \
-                       unknown. Revisions after the nearest state may also be from before that time";
+                       unknown. The nearest state may lack writes from before that time";
             Err(refused(all, target, why, Some((one, before))))
         }
         [(one, Located::Twice(first, second))] => {
