@@ -30,8 +30,8 @@ pub(super) struct Leadership {
     led_us: u64,
     /// The term of the last change of the membership. Its leader may have to go.
     reconfigured: u64,
-    /// The members whose removal was proposed. One of two voters hands over before the entry exists.
-    pub unwanted: BTreeSet<u64>,
+    /// The members whose removal was proposed. One of two voters may hand over for that, once.
+    pub removals: BTreeSet<u64>,
     /// When a leader last transferred its leadership, or stepped down.
     transferred_us: Option<u64>,
 }
@@ -193,7 +193,7 @@ impl Leadership {
         // A successor leads on trial, and the request to campaign may arrive late.
         let follows_transfer = transferred_us.is_some() && (is_unsure || !cluster.is_calm());
         let has_cause = member.may_be_damaged || self.reconfigured == leader.term || follows_transfer;
-        let must_go = cluster.newest.voters.len() == 2 && self.unwanted.contains(&id);
+        let must_go = cluster.newest.voters.len() == 2 && self.removals.remove(&id);
         if has_cause || transferee != 0 && (is_better || must_go) || yields && duties.working.is_none() {
             return Ok(());
         }

@@ -29,7 +29,7 @@ const MAX_WAITING: usize = 64;
 /// The expiry of a peer's change, which waits as long as this member leads.
 const FORWARDED: Instant = Instant(u64::MAX);
 /// How long a peer's change may wait for the next leader. The peer cannot withdraw it.
-const PASS_ON_MS: u64 = 5_000;
+const NEXT_LEADER_MS: u64 = 5_000;
 /// A removed leader transfers its leadership. If the transfer has not succeeded after this many ticks, it tries
 /// again.
 const RETRY_TICKS: u64 = 3;
@@ -85,9 +85,7 @@ impl Changes {
         while let Some(change) = self.waiting.front().filter(|_| raft.leader_id != 0) {
             let data = change.data.clone();
             let is_taken = match led {
-                Some(_) if !self.may_append(raft) => false,
-                Some(_) if let Some(to) = last_voter::must_lead(raft, &data) => return self.hand_over(now, raft, to),
-                Some(_) => append(raft, data),
+                Some(_) => self.may_append(raft) && last_voter::must_lead(raft, &data).is_none() && append(raft, data),
                 None => raft.step(forwarded(data, raft.id, context())).is_ok(),
             };
             if !is_taken {
@@ -98,13 +96,15 @@ impl Changes {
         }
     }
 
-    /// Transfers the leadership. The first change stays in the queue, to be forwarded to the next leader.
-    fn hand_over(&mut self, now: Instant, raft: &mut Raft<Log>, to: u64) {
-        let change = &mut self.waiting[0];
-        if change.expires == FORWARDED {
-            (change.term, change.expires) = (None, Instant(now.0 + PASS_ON_MS));
+    /// The member that must lead, because this leader must not append the next change. The queue is then kept for it.
+    pub(super) fn next_leader(&mut self, now: Instant, raft: &Raft<Log>) -> Option<u64> {
+        let is_due =
+            |change: &&Proposal| change.expires > now && raft.state == StateRole::Leader && self.may_append(raft);
+        let to = last_voter::must_lead(raft, &self.waiting.front().filter(is_due)?.data)?;
+        for change in self.waiting.iter_mut().filter(|change| change.expires == FORWARDED) {
+            (change.term, change.expires) = (None, Instant(now.0 + NEXT_LEADER_MS));
         }
-        let _ = raft.step(Message { msg_type: MessageType::MsgTransferLeader, from: to, ..Default::default() });
+        Some(to)
     }
 
     /// Moves the membership changes in a forwarded proposal from the message to the queue, where they wait until

@@ -10,10 +10,9 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
 
 use lockstep_proto::raftpb;
-use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
+use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 use super::prepared::Prepared;
@@ -261,11 +260,9 @@ impl Log {
         self.cache.range((low - first) as usize..(high - first) as usize)
     }
 
-    /// The membership changes with these indexes, as far as they are in memory.
-    pub(super) fn changes(&self, indexes: RangeInclusive<u64>) -> impl Iterator<Item = &Entry> {
-        let older = self.cache.front().map_or(0, |first| indexes.start().saturating_sub(first.index));
-        let entries = self.cache.iter().skip(older as usize).take_while(move |entry| entry.index <= *indexes.end());
-        entries.filter(|entry| entry.get_entry_type() == EntryType::EntryConfChange)
+    /// Those of the entries from `low` on that are in memory.
+    pub(super) fn in_memory_from(&self, low: u64) -> impl Iterator<Item = &Entry> {
+        self.cache.range(self.cache.partition_point(|entry| entry.index < low)..)
     }
 }
 

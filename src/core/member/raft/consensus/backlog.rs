@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
+use super::super::last_voter;
 use super::{Consensus, Effect, Queued};
 use crate::member::fair::SMALL_BYTES;
 
@@ -116,6 +117,9 @@ impl Consensus {
                 MessageType::MsgHeartbeatResponse => self.heartbeat_response = Some(message),
                 MessageType::MsgPropose if may_propose => at_once.push(message),
                 MessageType::MsgReadIndex => at_once.push(message),
+                MessageType::MsgAppend if last_voter::awaits_commit(&self.node.raft) => {
+                    self.node.raft.msgs.push(message)
+                }
                 _ if leads => at_once.push(message),
                 _ => self.node.raft.msgs.push(message),
             }

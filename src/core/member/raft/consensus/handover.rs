@@ -37,6 +37,7 @@ use raft::{INVALID_ID, ProgressState, StateRole};
 
 use super::super::report::Report;
 use super::{Consensus, Effect, Trial};
+use crate::ports::clock::Instant;
 
 /// A member that has yielded does not campaign for this many election time-outs, unless it sees another leader first.
 /// It has the longest log, so it would often win.
@@ -64,6 +65,7 @@ pub enum Reason {
     Damaged,
     Detour,
     SlowLinks,
+    Removal,
 }
 
 /// A transfer of the leadership that a leader has begun of its own accord.
@@ -111,6 +113,7 @@ impl fmt::Display for Reason {
             Reason::Damaged => "the store is damaged",
             Reason::Detour => "a link is dead, and another member has more direct links",
             Reason::SlowLinks => "replication is slow since this member took over from one with a dead link",
+            Reason::Removal => "this member is to be removed, which the only other voter must commit",
         })
     }
 }
@@ -243,6 +246,14 @@ impl Consensus {
         }
     }
 
+    /// Begins a transfer if this leader is to be removed, and only one voter would stay.
+    pub(super) fn yield_to_last_voter(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        if let Some(to) = self.changes.next_leader(now, &self.node.raft) {
+            let yielded = *self.handover.news.insert(Yielded { to, reason: Reason::Removal });
+            self.yield_to(yielded, effects);
+        }
+    }
+
     /// Counts the ticks in which no further entry reaches a quorum.
     fn follow_quorum(&mut self) {
         let (raft, last) = (&self.node.raft, self.node.raft.raft_log.last_index());
@@ -307,7 +318,7 @@ impl Consensus {
         let has_direct_quorum = self.has_direct_quorum();
         let (handover, limits) = (&mut self.handover, self.limits);
         match reason {
-            Reason::Damaged => {}
+            Reason::Damaged | Reason::Removal => {}
             // Without relays this leader would step down. So it does if the detour is too slow for the transfer.
             Reason::Detour => handover.yielding = (!has_direct_quorum).then_some((to, handover.now + limits.election)),
             Reason::SlowLinks => {

@@ -3,7 +3,7 @@
 //! Safety depends on the order of effects and disk writes. An effect that depends on durable state (a vote, an
 //! acknowledgement of entries, a new leader's first message) is held back until [`Input::Persisted`] reports that
 //! the [`Persist`] with this state is durable. But a leader sends its appends while its own write of the same
-//! entries is still in progress (Ongaro's thesis, section 10.2.1).
+//! entries is still in progress (Ongaro's thesis, section 10.2.1), unless it is to become the [`last_voter`].
 //!
 //! Persists are numbered and completed in order, and many may be in flight. `RawNode::advance` and `advance_append`
 //! are never called, because they would mark every persist in flight as durable.
@@ -288,6 +288,7 @@ impl Consensus {
         self.propose(now);
         self.propose_changes(now);
         self.drop_withdrawn();
+        self.yield_to_last_voter(now, &mut effects);
         self.start_read_rounds(now, &mut effects);
         self.send_through_windows(now);
         self.bypass_slow_log(&mut effects);
@@ -479,6 +480,8 @@ impl Consensus {
             self.node.raft.abort_leader_transfer();
             self.node.transfer_leader(to);
         }
+        // A transfer may have timed out. If entries were appended before the next one, a slow voter would never win.
+        self.yield_to_last_voter(now, effects);
         let patience_ticks = (self.config.election_ticks / 2).max(1) as u64;
         self.reads.tick(now, patience_ticks);
         self.expire_proposals(now);
@@ -510,7 +513,7 @@ impl Consensus {
             sometimes!("message dropped because the backlog was full");
             return;
         }
-        last_voter::spoil_candidacy(&self.node.raft, &mut inbound);
+        last_voter::refuse_partner(&self.node.raft, &mut inbound);
         match inbound.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
                 if mutation!(LearnerRefusesToVote) && !self.node.raft.promotable() =>
@@ -820,6 +823,9 @@ impl Consensus {
             sometimes!(is_early, "leader's append left before its own fsync");
             if !vote_is_durable {
                 held.splice(0..0, std::mem::take(&mut at_once));
+            }
+            if last_voter::awaits_commit(&self.node.raft) {
+                held.extend(at_once.extract_if(.., |message| message.r#type() == raftpb::MessageType::MsgApp));
             }
             // raft-rs holds back all messages of a follower, but requests say nothing about its log or its vote.
             if vote_is_durable || self.has_taken_part() {
