@@ -241,7 +241,6 @@ impl Consensus {
         self.follow_quorum();
         let urgent = self.stall().or_else(|| self.failed_trial());
         if let Some(yielded) = urgent.or_else(|| self.better_successor()).or_else(|| self.preference()) {
-            self.handover.news = Some(yielded);
             self.yield_to(yielded, effects);
         }
     }
@@ -249,8 +248,7 @@ impl Consensus {
     /// Begins a transfer if this leader is to be removed, and only one voter would stay.
     pub(super) fn yield_to_last_voter(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         if let Some(to) = self.changes.next_leader(now, &self.node.raft) {
-            let yielded = *self.handover.news.insert(Yielded { to, reason: Reason::Removal });
-            self.yield_to(yielded, effects);
+            self.yield_to(Yielded { to, reason: Reason::Removal }, effects);
         }
     }
 
@@ -315,6 +313,7 @@ impl Consensus {
     }
 
     fn yield_to(&mut self, Yielded { to, reason }: Yielded, effects: &mut Vec<Effect>) {
+        self.handover.news = Some(Yielded { to, reason });
         let has_direct_quorum = self.has_direct_quorum();
         let (handover, limits) = (&mut self.handover, self.limits);
         match reason {
