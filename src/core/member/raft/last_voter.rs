@@ -46,8 +46,9 @@ pub(super) fn awaits_commit(raft: &Raft<Log>) -> bool {
 /// Whether one of these entries, which are not applied yet, makes this member the last voter.
 pub(super) fn removes_partner(raft: &Raft<Log>, indexes: RangeInclusive<u64>) -> bool {
     let Some(partner) = partner(raft) else { return false };
-    let entries = raft.store().in_memory_from(*indexes.start()).chain(raft.raft_log.unstable_entries());
-    entries
+    let stored = raft.store().in_memory_from(*indexes.start()).take_while(|entry| entry.index <= *indexes.end());
+    stored
+        .chain(raft.raft_log.unstable_entries())
         .filter(|entry| entry.get_entry_type() == EntryType::EntryConfChange && indexes.contains(&entry.index))
         .any(|entry| removes(&entry.data, partner))
 }

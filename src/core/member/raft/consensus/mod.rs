@@ -824,8 +824,9 @@ impl Consensus {
             if !vote_is_durable {
                 held.splice(0..0, std::mem::take(&mut at_once));
             }
-            if last_voter::awaits_commit(&self.node.raft) {
-                held.extend(at_once.extract_if(.., |message| message.r#type() == raftpb::MessageType::MsgApp));
+            let is_append = |message: &raftpb::Message| message.r#type() == raftpb::MessageType::MsgApp;
+            if at_once.iter().any(is_append) && last_voter::awaits_commit(&self.node.raft) {
+                held.extend(at_once.extract_if(.., |message| is_append(message)));
             }
             // raft-rs holds back all messages of a follower, but requests say nothing about its log or its vote.
             if vote_is_durable || self.has_taken_part() {
