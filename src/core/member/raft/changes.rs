@@ -79,13 +79,21 @@ impl Changes {
 
     /// If this member leads, appends to the log the queued changes that may be proposed now. Otherwise forwards all
     /// of them to the leader, if there is one; `context` creates the stamp of each forwarded change.
-    pub(super) fn propose(&mut self, now: Instant, raft: &mut Raft<Log>, mut context: impl FnMut() -> Bytes) {
+    pub(super) fn propose(
+        &mut self,
+        now: Instant,
+        raft: &mut Raft<Log>,
+        is_slow: bool,
+        mut context: impl FnMut() -> Bytes,
+    ) {
         let led = (raft.state == StateRole::Leader).then_some(raft.term);
         self.waiting.retain(|change| change.expires > now && (change.term.is_none() || change.term == led));
         while let Some(change) = self.waiting.front().filter(|_| raft.leader_id != 0) {
             let data = change.data.clone();
             let is_taken = match led {
-                Some(_) => self.may_append(raft) && last_voter::must_lead(raft, &data).is_none() && append(raft, data),
+                Some(_) => {
+                    self.may_append(raft) && last_voter::must_lead(raft, is_slow, &data).is_none() && append(raft, data)
+                }
                 None => raft.step(forwarded(data, raft.id, context())).is_ok(),
             };
             if !is_taken {
@@ -97,10 +105,10 @@ impl Changes {
     }
 
     /// The member that must lead, because this leader must not append the next change. The queue is then kept for it.
-    pub(super) fn next_leader(&mut self, now: Instant, raft: &Raft<Log>) -> Option<u64> {
+    pub(super) fn next_leader(&mut self, now: Instant, raft: &Raft<Log>, is_slow: bool) -> Option<u64> {
         let is_due =
             |change: &&Proposal| change.expires > now && raft.state == StateRole::Leader && self.may_append(raft);
-        let to = last_voter::must_lead(raft, &self.waiting.front().filter(is_due)?.data)?;
+        let to = last_voter::must_lead(raft, is_slow, &self.waiting.front().filter(is_due)?.data)?;
         for change in self.waiting.iter_mut().filter(|change| change.expires == FORWARDED) {
             (change.term, change.expires) = (None, Instant(now.0 + NEXT_LEADER_MS));
         }

@@ -4,6 +4,7 @@
 //! partner stops for good once it knows that. So the last voter must know first, and must not forget:
 //!
 //! 1. A leader of two does not append its own removal. It transfers its leadership, and forwards the change.
+//!    A leader with a slow log is exempt: writes would pause for several elections, until its vote comes in time.
 //! 2. While the removal is not committed, the last voter does not elect its partner, if it can win itself. So that it
 //!    can win after a crash, too, it sends entries only after its own fsync.
 //! 3. The last voter makes the commit index durable before it tells anybody, or applies the removal.
@@ -21,10 +22,10 @@ use raft::eraftpb::{EntryType, Message, MessageType};
 use super::log::Log;
 
 /// Rule 1: the member that must append this change in place of this leader.
-pub(super) fn must_lead(raft: &Raft<Log>, change: &Bytes) -> Option<u64> {
+pub(super) fn must_lead(raft: &Raft<Log>, is_slow: bool, change: &Bytes) -> Option<u64> {
     // An etcd reports no commit index. Right after its election, it may drop a change without an answer.
     let is_etcd = |id| raft.prs().get(id).is_some_and(|it| it.matched > 0 && it.committed_index == 0);
-    partner(raft).filter(|id| removes(change, raft.id) && !is_etcd(*id))
+    partner(raft).filter(|id| removes(change, raft.id) && !is_slow && !is_etcd(*id))
 }
 
 /// Rule 2: makes the partner's log look empty in a request for a vote. raft-rs then refuses, but learns the term.

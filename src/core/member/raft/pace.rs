@@ -53,6 +53,11 @@ impl Pace {
         self.lately(limits) >= limits.slow
     }
 
+    /// Like [`Pace::is_slow`], but however long ago the last work was.
+    pub(super) fn was_slow(&self, limits: Limits) -> bool {
+        self.waited.max(self.took) >= limits.slow
+    }
+
     /// Whether the last work was slow, and the same work at another member may not be done yet.
     pub(super) fn may_last_elsewhere(&self, limits: Limits) -> bool {
         self.is_slow(limits) && self.since < 2 * self.took

@@ -55,6 +55,10 @@ impl Early {
         self.withheld.get_or_insert_default().0 = number;
     }
 
+    pub(super) fn withholds(&self) -> bool {
+        self.withheld.is_some()
+    }
+
     pub(super) fn persisted(&mut self, number: u64, effects: &mut Vec<Effect>) {
         if let Some((_, entries)) = self.withheld.take_if(|(awaited, _)| *awaited <= number) {
             self.pass_durable(&entries, effects);

@@ -44,6 +44,8 @@ use crate::ports::clock::Instant;
 const ABSTAIN_ELECTIONS: u64 = 4;
 /// A member that is damaged, or whose store or apply machine has stalled, campaigns this many election time-outs late.
 const LATE_ELECTIONS: u64 = 2;
+/// A candidate whose votes come too late extends its election time-out up to this factor.
+const MAX_PATIENCE: usize = 7;
 /// The store and the apply machine of a successor must be this many times quicker than the work that has stalled.
 const QUICKER: u64 = 3;
 /// A preferred member claims the leadership when it has kept up with the same leader for this many election time-outs.
@@ -97,6 +99,9 @@ pub(super) struct Handover {
     /// Until then, this leader ignores claims.
     ignores_claims_until: u64,
     abstains_until: u64,
+    /// How many campaigns since the last leader were granted a vote after their end, and the term of the last one.
+    late_campaigns: usize,
+    late_term: u64,
     /// When this member last knew a leader, and since when it has kept up with that one.
     led_at: u64,
     steady_since: u64,
@@ -113,7 +118,7 @@ impl fmt::Display for Reason {
             Reason::Damaged => "the store is damaged",
             Reason::Detour => "a link is dead, and another member has more direct links",
             Reason::SlowLinks => "replication is slow since this member took over from one with a dead link",
-            Reason::Removal => "this member is to be removed, which the only other voter must commit",
+            Reason::Removal => "the remaining voter must commit this member's removal",
         })
     }
 }
@@ -130,6 +135,7 @@ impl Handover {
     pub(super) fn leader_changed(&mut self, is_other: bool) {
         self.led_at = self.now;
         self.steady_since = self.now;
+        self.late_campaigns = 0;
         (self.yielding, self.quorum_index, self.without_quorum, self.unexplained) = (None, 0, 0, 0);
         if is_other {
             self.abstains_until = 0;
@@ -174,6 +180,7 @@ impl Consensus {
     pub(super) fn abstains(&self) -> bool {
         let (raft, handover, limits) = (&self.node.raft, &self.handover, self.limits);
         let is_late = handover.ticks_without_leader() < LATE_ELECTIONS * limits.election;
+        let patience = handover.late_campaigns.min(MAX_PATIENCE) * self.election_timeout;
         raft.state != StateRole::Leader
             && (handover.now < handover.abstains_until
                 // Its requests for votes would only wait behind the write.
@@ -181,7 +188,19 @@ impl Consensus {
                 || (self.paces.longest_wait() >= limits.stall || self.is_damaged) && is_late
                 // A vote takes an fsync at the voter, too.
                 || raft.state == StateRole::Candidate
-                    && (self.paces.log.waited >= limits.slow || self.paces.log.may_last_elsewhere(limits)))
+                    && (self.paces.log.waited >= limits.slow
+                        || self.paces.log.may_last_elsewhere(limits)
+                        || raft.election_elapsed + 1 < patience))
+    }
+
+    /// Handles a vote for this member. If a voter needs longer for its fsync than a campaign lasts, each vote comes too
+    /// late. So after two such campaigns, the next one lasts twice as long, then three times, and so on.
+    pub(super) fn note_vote(&mut self, term: u64) {
+        let (raft, handover) = (&self.node.raft, &mut self.handover);
+        let is_over = term < raft.term || raft.state != StateRole::Candidate;
+        if is_over && raft.leader_id == INVALID_ID && term > handover.late_term {
+            (handover.late_campaigns, handover.late_term) = (handover.late_campaigns + 1, term);
+        }
     }
 
     /// Handles a request for a pre-vote. Its sender is not busy with a vote, so the request of a candidate that waits
@@ -229,6 +248,10 @@ impl Consensus {
         if raft.state != StateRole::Leader {
             return;
         }
+        if self.early.withholds() {
+            // The last voter's heartbeats wait for its fsync. It needs no answers, so its quorum check must not fail.
+            self.node.raft.election_elapsed = 0;
+        }
         if let Some((to, until)) = handover.yielding {
             // raft-rs would give the transfer up after an election time-out.
             self.node.raft.election_elapsed = 0;
@@ -247,7 +270,7 @@ impl Consensus {
 
     /// Begins a transfer if this leader is to be removed, and only one voter would stay.
     pub(super) fn yield_to_last_voter(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        if let Some(to) = self.changes.next_leader(now, &self.node.raft) {
+        if let Some(to) = self.changes.next_leader(now, &self.node.raft, self.paces.log.was_slow(self.limits)) {
             self.yield_to(Yielded { to, reason: Reason::Removal }, effects);
         }
     }

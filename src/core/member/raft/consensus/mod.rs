@@ -525,6 +525,7 @@ impl Consensus {
             }
             MessageType::MsgRequestPreVote if !self.admits_pre_vote(&inbound) => return,
             MessageType::MsgRequestPreVote => self.repeat_vote_request(inbound.from),
+            MessageType::MsgRequestVoteResponse if !inbound.reject => self.note_vote(inbound.term),
             MessageType::MsgPropose if !mutation!(ProposalTwice) && !self.accept_stamp(&inbound.context) => {
                 sometimes!("proposal dropped as a repeat");
                 return;
@@ -700,7 +701,7 @@ impl Consensus {
             return;
         }
         let (id, epoch, sequence) = (self.config.id, self.config.epoch, &mut self.sequence);
-        self.changes.propose(now, &mut self.node.raft, || {
+        self.changes.propose(now, &mut self.node.raft, self.paces.log.was_slow(self.limits), || {
             *sequence += 1;
             Stamp { member: id, epoch, sequence: *sequence }.encode()
         });
