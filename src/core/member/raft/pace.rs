@@ -53,9 +53,9 @@ impl Pace {
         self.lately(limits) >= limits.slow
     }
 
-    /// Like [`Pace::is_slow`], but however long ago the last work was.
-    pub(super) fn was_slow(&self, limits: Limits) -> bool {
-        self.waited.max(self.took) >= limits.slow
+    /// Like [`Pace::is_slow`], but `None` if there has been no work of late that shows it.
+    pub(super) fn is_slow_now(&self, limits: Limits) -> Option<bool> {
+        (self.since < limits.slow || self.waited >= limits.slow).then(|| self.is_slow(limits))
     }
 
     /// Whether the last work was slow, and the same work at another member may not be done yet.

@@ -44,8 +44,8 @@ use crate::ports::clock::Instant;
 const ABSTAIN_ELECTIONS: u64 = 4;
 /// A member that is damaged, or whose store or apply machine has stalled, campaigns this many election time-outs late.
 const LATE_ELECTIONS: u64 = 2;
-/// A candidate whose votes come too late extends its election time-out up to this factor.
-const MAX_PATIENCE: usize = 7;
+/// A candidate whose votes come too late doubles its election time-out at most this often.
+const MAX_DOUBLINGS: usize = 3;
 /// The store and the apply machine of a successor must be this many times quicker than the work that has stalled.
 const QUICKER: u64 = 3;
 /// A preferred member claims the leadership when it has kept up with the same leader for this many election time-outs.
@@ -81,6 +81,8 @@ pub struct Yielded {
 #[derive(Debug, Default)]
 pub(super) struct Handover {
     pub(super) priority: u64,
+    /// Whether the next `Ready` is written even if it has nothing new, to time the log.
+    pub(super) wants_write: bool,
     now: u64,
     /// The successor, and when this leader stops waiting for it to catch up.
     yielding: Option<(u64, u64)>,
@@ -180,7 +182,8 @@ impl Consensus {
     pub(super) fn abstains(&self) -> bool {
         let (raft, handover, limits) = (&self.node.raft, &self.handover, self.limits);
         let is_late = handover.ticks_without_leader() < LATE_ELECTIONS * limits.election;
-        let patience = handover.late_campaigns.min(MAX_PATIENCE) * self.election_timeout;
+        let patience =
+            handover.late_campaigns.checked_sub(1).map_or(0, |it| self.election_timeout << it.min(MAX_DOUBLINGS));
         raft.state != StateRole::Leader
             && (handover.now < handover.abstains_until
                 // Its requests for votes would only wait behind the write.
@@ -194,7 +197,7 @@ impl Consensus {
     }
 
     /// Handles a vote for this member. If a voter needs longer for its fsync than a campaign lasts, each vote comes too
-    /// late. So after two such campaigns, the next one lasts twice as long, then three times, and so on.
+    /// late. So from the second such campaign on, the next one lasts twice as long.
     pub(super) fn note_vote(&mut self, term: u64) {
         let (raft, handover) = (&self.node.raft, &mut self.handover);
         let is_over = term < raft.term || raft.state != StateRole::Candidate;
@@ -268,10 +271,17 @@ impl Consensus {
         }
     }
 
-    /// Begins a transfer if this leader is to be removed, and only one voter would stay.
-    pub(super) fn yield_to_last_voter(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        if let Some(to) = self.changes.next_leader(now, &self.node.raft, self.paces.log.was_slow(self.limits)) {
+    /// Begins a transfer if this leader is to be removed, and only one voter would stay. An idle leader first times a
+    /// write, to learn whether its log is slow.
+    pub(super) fn yield_to_last_voter(&mut self, now: Instant, is_retry: bool, effects: &mut Vec<Effect>) {
+        let is_slow = self.paces.log.is_slow_now(self.limits);
+        let Some(to) = self.changes.next_leader(now, &self.node.raft, is_slow == Some(true)) else { return };
+        if is_slow.is_some() || is_retry {
             self.yield_to(Yielded { to, reason: Reason::Removal }, effects);
+        } else if self.unpersisted.is_empty() && !self.handover.wants_write {
+            self.handover.wants_write = true;
+            // The heartbeat makes raft-rs return a `Ready`.
+            self.node.ping();
         }
     }
 

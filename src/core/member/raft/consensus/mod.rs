@@ -288,7 +288,7 @@ impl Consensus {
         self.propose(now);
         self.propose_changes(now);
         self.drop_withdrawn();
-        self.yield_to_last_voter(now, &mut effects);
+        self.yield_to_last_voter(now, false, &mut effects);
         self.start_read_rounds(now, &mut effects);
         self.send_through_windows(now);
         self.bypass_slow_log(&mut effects);
@@ -440,7 +440,7 @@ impl Consensus {
         // raft-rs asserts that the only voter of a cluster has persisted its whole log when it campaigns. So such a
         // voter waits until its log is persisted.
         let raft = &self.node.raft;
-        let followed = raft.leader_id;
+        let (followed, was_transferring) = (raft.leader_id, raft.lead_transferee.is_some());
         let is_persisted = raft.raft_log.persisted == raft.raft_log.last_index();
         let is_sole_voter = raft.prs().is_singleton() && raft.promotable();
         if self.must_not_campaign() {
@@ -481,7 +481,7 @@ impl Consensus {
             self.node.transfer_leader(to);
         }
         // A transfer may have timed out. If entries were appended before the next one, a slow voter would never win.
-        self.yield_to_last_voter(now, effects);
+        self.yield_to_last_voter(now, was_transferring, effects);
         let patience_ticks = (self.config.election_ticks / 2).max(1) as u64;
         self.reads.tick(now, patience_ticks);
         self.expire_proposals(now);
@@ -701,7 +701,7 @@ impl Consensus {
             return;
         }
         let (id, epoch, sequence) = (self.config.id, self.config.epoch, &mut self.sequence);
-        self.changes.propose(now, &mut self.node.raft, self.paces.log.was_slow(self.limits), || {
+        self.changes.propose(now, &mut self.node.raft, self.paces.log.is_slow_now(self.limits) == Some(true), || {
             *sequence += 1;
             Stamp { member: id, epoch, sequence: *sequence }.encode()
         });
@@ -817,7 +817,8 @@ impl Consensus {
                 at_once.reverse();
             }
             let mut held = self.outbound(ready.persisted_messages());
-            let writes = writes_commit
+            let writes = std::mem::take(&mut self.handover.wants_write)
+                || writes_commit
                 || if mutation!(VoteNotDurable) { !ready.entries().is_empty() } else { ready.must_sync() };
             sometimes!(!vote_is_durable && !at_once.is_empty(), "new leader's messages waited for its term's fsync");
             let is_early = vote_is_durable && writes && !at_once.is_empty();
