@@ -210,8 +210,10 @@ impl Planner<'_> {
         // A cluster that has returned to an old copy does not list the members that were added later.
         let is_ahead =
             view.entry_of(patient).is_none() && view.sound_voters().all(|it| patient.revision() > it.revision());
-        if view.rival_of(patient).is_none() && (view.differs(patient) || is_ahead) {
-            loss.add(&format!("Whatever only {name} has. Its files are kept."));
+        let has_lost_files = patient.status.files_lost.is_some();
+        if view.rival_of(patient).is_none() && (view.differs(patient) || is_ahead || has_lost_files) {
+            let kept = if has_lost_files { "The first step saves it" } else { "Its files are kept" };
+            loss.add(&format!("Whatever only {name} has. {kept}."));
             loss.only_at.push(name.to_owned());
         }
         Next::new(summary, self.steps.replace(patient)).losing(loss)
@@ -371,7 +373,9 @@ impl Planner<'_> {
         let mut loss = Loss::default();
         for side in self.view.rivals.iter().filter(|side| side.0.iter().any(|member| is_given_up(member))) {
             let (theirs, ours, names) = (side.describe(), self.view.kept.describe(), side.names());
-            loss.add(&format!("Whatever only {theirs} has; the files are kept. The history of {ours} goes on."));
+            let has_files = side.0.iter().all(|member| member.status.files_lost.is_none());
+            let kept = if has_files { "the files are kept" } else { "the steps save it" };
+            loss.add(&format!("Whatever only {theirs} has; {kept}. The history of {ours} goes on."));
             if side.serves() {
                 loss.add(&format!("THIS GIVES UP A CLUSTER THAT SERVES CLIENTS: {names}."));
             }
@@ -380,6 +384,7 @@ impl Planner<'_> {
                 loss.add(&format!("THIS UNDOES THE {what} OF {names}."));
             }
             let source = if side.began() == "restored" { "the same file, or the directory" } else { "the directory" };
+            let source = if has_files { source } else { "the saved data" };
             loss.add(&match side.may_be_mixed() {
                 true => format!(
                     "{names} may have applied later writes of the voters on top of its own. Restore its directory into \

@@ -63,7 +63,7 @@ impl Steps<'_> {
         // An entry without a name may have been added without its role.
         let is_replica = entry.is_some_and(|it| view.is_replica(&it.id))
             || entry.is_none_or(|it| it.name.is_empty()) && patient.is_replica();
-        let mut steps = Vec::new();
+        let mut steps = Vec::from_iter(self.keep_open_files(patient));
         let wanted = wanted_bytes(self.helper().store_bytes());
         if let Some(free) = patient.status.disk_free_bytes.filter(|free| *free < wanted) {
             let advice = format!("Free {} on its disk, for new files beside the old ones", human_bytes(wanted - free));
@@ -189,13 +189,11 @@ impl Steps<'_> {
     /// For a member whose open files are the last copy.
     pub(super) fn rescue(&self, source: &Member) -> Vec<Step> {
         let dirs = Dirs::of(source, self.now_s);
-        // A snapshot needs a login, and a login with a password needs a quorum whose members have their files.
-        let is_locked_out = source.status.archive_settings.is_none() || source.refuses_calls;
-        let mut steps =
-            Vec::from(match source.status.pid.filter(|_| is_locked_out && source.status.files_lost.is_some()) {
-                Some(pid) => dirs.salvage_open_files(pid),
-                None => [self.save(source, &dirs), dirs.restore(&restore_of(&dirs.snapshot()))],
-            });
+        let mut steps = Vec::from(match pid_to_copy_from(source) {
+            Some(pid) => [dirs.copy_open_files(pid), dirs.salvage_copy()],
+            None => [self.save(source, &dirs), dirs.restore(&restore_of(&dirs.snapshot()))],
+        });
+        steps.extend(self.keep_rivals(source));
         steps.extend(self.view.all().filter_map(stop).chain(dirs.install()));
         steps
     }
@@ -231,6 +229,19 @@ impl Steps<'_> {
         to.step(&format!("Save the data of {}", member.name()), format!("mkdir -p {} && {save}", quoted(to.data)))
     }
 
+    /// A stop closes deleted files for good. If the others run on old copies, these have writes that they lack.
+    fn keep_open_files(&self, member: &Member) -> Option<Step> {
+        member.status.files_lost.as_ref()?;
+        let dirs = Dirs::of(member, self.now_s);
+        let step = pid_to_copy_from(member).map_or_else(|| self.save(member, &dirs), |pid| dirs.copy_open_files(pid));
+        Some(step.noting("Skip this if it has exited"))
+    }
+
+    fn keep_rivals(&self, source: &Member) -> impl Iterator<Item = Step> {
+        let is_rival = move |it: &&Member| !std::ptr::eq(*it, source) && self.view.rival_of(it).is_some();
+        self.view.all().filter(is_rival).filter_map(|rival| self.keep_open_files(rival))
+    }
+
     /// The member that changes the membership.
     fn helper(&self) -> &Member {
         self.view.sound_voters().max_by_key(|member| member.leads()).unwrap_or(self.view.best)
@@ -249,7 +260,8 @@ impl Steps<'_> {
     }
 
     fn stop_others(&self, source: &Member) -> Vec<Step> {
-        self.view.all().filter(|member| !std::ptr::eq(*member, source)).filter_map(stop).collect()
+        let others = self.view.all().filter(|member| !std::ptr::eq(*member, source));
+        self.keep_rivals(source).chain(others.filter_map(stop)).collect()
     }
 }
 
@@ -281,16 +293,20 @@ impl<'a> Dirs<'a> {
     }
 
     /// Deleted files can be read through the process that has them open.
-    fn salvage_open_files(&self, pid: u64) -> [Step; 2] {
-        let (copy, new) = (quoted(self.stamped(self.data, "copy")), quoted(self.new_data()));
+    fn copy_open_files(&self, pid: u64) -> Step {
+        let copy = quoted(self.stamped(self.data, "copy"));
         let command = format!(
             "(umask 077 && mkdir -p {copy} && cd {copy} && mkdir -p {SNAP_DIR} {WAL_DIR} && \
              for fd in /proc/{pid}/fd/*; do name=$(readlink $fd); name=${{name%' (deleted)'}}; \
              case $name in */snap/db) cp $fd {STORE_PATH};; *.seg) cp $fd {WAL_DIR}/${{name##*/}};; esac || exit; \
              done && test -s {STORE_PATH})"
         );
-        let salvage = format!("lockstepctl salvage --data-dir {copy} --output {new}{}", self.identity_flags());
-        [self.step("Copy its open files, as its user and in its PID namespace", command), self.step(SALVAGE, salvage)]
+        self.step("Copy its open files, as its user and in its PID namespace", command)
+    }
+
+    fn salvage_copy(&self) -> Step {
+        let (copy, new) = (quoted(self.stamped(self.data, "copy")), quoted(self.new_data()));
+        self.step(SALVAGE, format!("lockstepctl salvage --data-dir {copy} --output {new}{}", self.identity_flags()))
     }
 
     fn put_aside(&self) -> Option<Step> {
@@ -358,6 +374,13 @@ impl<'a> Dirs<'a> {
     fn stamped(&self, dir: &Path, prefix: &str) -> PathBuf {
         dir.join(format!("{prefix}-{}", utc(self.now_s).replace(['-', ':'], "")))
     }
+}
+
+/// The process of a member whose lost files no snapshot can save. A snapshot needs a login, and a login with a password
+/// needs a quorum whose members have their files.
+fn pid_to_copy_from(member: &Member) -> Option<u64> {
+    let is_locked_out = member.status.archive_settings.is_none() || member.refuses_calls;
+    member.status.pid.filter(|_| is_locked_out && member.status.files_lost.is_some())
 }
 
 fn restore_of(file: &Path) -> String {
