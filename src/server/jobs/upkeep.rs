@@ -29,6 +29,7 @@ const LEADERLESS_WARNING: Duration = Duration::from_secs(15);
 pub(crate) async fn run(node: Arc<Node>, settings: Arc<Settings>, transport: Transport, log: wal::Reader, exit: Fatal) {
     let mut note = Note::new(Path::new(&settings.data_dir));
     let (mut was_lost, mut led, mut warning) = (None, Instant::now(), LEADERLESS_WARNING);
+    let mut lost_at = led;
     while !node.is_stopping() {
         let (began, own, settings) = (Instant::now(), node.clone(), settings.clone());
         let look = run_blocking(move || {
@@ -46,6 +47,9 @@ pub(crate) async fn run(node: Arc<Node>, settings: Arc<Settings>, transport: Tra
 
         let Seen { files_lost, are_files_replaced, .. } = node.upkeep.seen();
         let lost = files_lost.is_some().then_some(are_files_replaced);
+        if was_lost.is_none() {
+            lost_at = began;
+        }
         let is_news = std::mem::replace(&mut was_lost, lost) != lost;
         match (is_news, files_lost) {
             (true, Some(error)) if are_files_replaced => error!(
@@ -59,8 +63,10 @@ pub(crate) async fn run(node: Arc<Node>, settings: Arc<Settings>, transport: Tra
                 advice = DOCTOR,
                 "this member has lost its files, and refuses writes; do not stop it: it may have the last copy"
             ),
+            // Entries of another history must not change the last copy.
+            (false, Some(_)) if node.upkeep.exit_waits() => transport.pause(),
             // By now, peers that have lost their files at the same time have noticed it, too.
-            (false, Some(error)) => withdraw(&node, &log, || exit(error)),
+            (false, Some(error)) => withdraw(&node, &log, have_stayed(&node, &transport, lost_at), || exit(error)),
             (true, None) => info!("the files of this member are back"),
             (false, None) => {}
         }
@@ -78,15 +84,23 @@ pub(crate) async fn run(node: Arc<Node>, settings: Arc<Settings>, transport: Tra
     }
 }
 
-fn withdraw(node: &Node, log: &wal::Reader, exit: impl FnOnce()) {
+/// Whether a majority of the voters, without this member, has been connected all the time. Voters that were away may
+/// have returned on old copies, whose entries can have the same indexes and terms as this member's.
+fn have_stayed(node: &Node, transport: &Transport, since: Instant) -> bool {
+    let membership = node.membership();
+    let stayed = membership.voters().filter(|voter| transport.unbroken_since(voter.id).is_some_and(|it| it <= since));
+    2 * stayed.count() > membership.voters().count()
+}
+
+fn withdraw(node: &Node, log: &wal::Reader, have_stayed: bool, exit: impl FnOnce()) {
     let status = node.status();
-    if node.membership().voters().all(|voter| voter.id == node.member_id) || status.leader == 0 {
-        return;
+    if have_stayed && status.leader != 0 {
+        // A member that cannot store a new term answers no heartbeat, so that leader sends it no further commit index.
+        if status.commit.max(node.cluster.standing().leader_applied) > log.last_index() {
+            return exit();
+        }
+        node.propose_nothing();
     }
-    if status.commit > log.last_index() {
-        return exit();
-    }
-    node.propose_nothing();
     if status.leader == node.member_id {
         node.mailbox.consensus(Input::Transfer(0));
     }

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use lockstep_core::member::boot::{SNAP_DIR, STORE_PATH, WAL_DIR};
+use lockstep_core::member::repair::DOCTOR;
 use lockstep_host::os::disk::free_bytes;
 use lockstep_host::os::names::Names;
 use lockstep_proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
@@ -18,6 +20,7 @@ use super::Node;
 
 /// So many fit into one question for a hash.
 const BREAKS: usize = 32;
+const LOST_FILES_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Upkeep {
     names: Arc<Names>,
@@ -27,6 +30,8 @@ pub(crate) struct Upkeep {
     pub store_passes: Rounds,
     /// The commit indexes at which the process began or a stream ended. A replica asks the voters about them.
     commits_at_breaks: Mutex<BTreeSet<u64>>,
+    /// See [`Node::exit_with_files`].
+    exit_waits: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -98,6 +103,7 @@ impl Upkeep {
             log_passes: Rounds::default(),
             store_passes: Rounds::default(),
             commits_at_breaks: Mutex::default(),
+            exit_waits: AtomicBool::new(false),
         }
     }
 
@@ -122,6 +128,10 @@ impl Upkeep {
 
     pub(crate) fn has_lost_files(&self) -> bool {
         self.names.is_lost()
+    }
+
+    pub(crate) fn exit_waits(&self) -> bool {
+        self.exit_waits.load(Ordering::Relaxed)
     }
 
     /// Whether the next boot would miss its files, or refuse them.
@@ -159,6 +169,32 @@ impl Rounds {
 }
 
 impl Node {
+    /// Blocks while the files are lost. Returns false if the member stops first.
+    pub(super) fn wait_for_files(&self) -> bool {
+        while self.upkeep.has_lost_files() && !self.is_stopping() {
+            std::thread::sleep(LOST_FILES_PAUSE);
+        }
+        !self.upkeep.has_lost_files()
+    }
+
+    /// For an exit after which the others may lack writes of this member. It would close lost files for good, so it
+    /// waits until they are back. Only the first such exit is kept. Blocks for a look at the files.
+    pub(crate) fn exit_with_files(self: &Arc<Self>, reason: &str, exit: impl FnOnce() + Send + 'static) {
+        self.upkeep.look_for_files();
+        if !self.upkeep.has_lost_files() {
+            return exit();
+        }
+        if !self.upkeep.exit_waits.swap(true, Ordering::Relaxed) {
+            tracing::error!(
+                reason,
+                advice = DOCTOR,
+                "this member would exit, but its open files may be the last copy: save a snapshot, then stop it"
+            );
+            let node = self.clone();
+            std::thread::spawn(move || node.wait_for_files().then(exit));
+        }
+    }
+
     /// Makes the log of a quiet cluster move on. The entry lists the alarms, which every release can apply.
     pub(crate) fn propose_nothing(&self) {
         self.propose_and_forget(InternalRaftRequest { alarm: Some(AlarmRequest::default()), ..Default::default() });

@@ -188,6 +188,13 @@ impl Running {
                 owner.fail(format!("{message}: {reason}"));
             })
         };
+        let with_files = |fatal: threads::Fatal| -> threads::Fatal {
+            let node = node.clone();
+            Arc::new(move |reason: String| {
+                let fatal = fatal.clone();
+                node.exit_with_files(&reason.clone(), move || fatal(reason));
+            })
+        };
         let excluded = fatal("fatal: shutting down, this member must not take part in the cluster");
         let local = Local { member_id: node.member_id, cluster_id: node.cluster_id };
         let guard = GuardDriver::new(
@@ -199,10 +206,10 @@ impl Running {
         );
         let (own_files, stop) = (files.clone(), fatal("fatal: shutting down, this member must not serve its data"));
         // A repair of the store would keep the log, which may differ too, and give up what may be the last copy.
-        let stop_diverged: threads::Fatal = Arc::new(move |reason: String| {
+        let stop_diverged = with_files(Arc::new(move |reason: String| {
             note_divergence(&own_files, &reason);
             stop(reason);
-        });
+        }));
         let handler = Arc::new(PeerHandler::new(mailbox, log.clone(), snapshots, guard, stop_diverged.clone()));
         handler.set_node(node.clone());
         let transport = peer::Transport::new(
@@ -243,14 +250,11 @@ impl Running {
             compact: config.work.compaction_pause,
         };
         stages.apply.let_small_batches_wait(config.small_batch_wait_ms);
-        let threads = MemberThreads::start(
-            stages,
-            inbox,
-            node.clone(),
-            network,
-            pace,
-            fatal("fatal: shutting down to protect acknowledged data"),
-        );
+        let at_once = fatal("fatal: shutting down to protect acknowledged data");
+        let (later, diagnosis) = (with_files(at_once.clone()), diagnosis.clone());
+        let failed =
+            move |reason| if diagnosis.cause() == Some(Cause::Diverged) { later(reason) } else { at_once(reason) };
+        let threads = MemberThreads::start(stages, inbox, node.clone(), network, pace, Arc::new(failed));
         let settings = settings(config);
         let lost = fatal("fatal: shutting down, the other members have all that this member had");
         tokio::spawn(upkeep::run(node.clone(), settings.clone(), transport.clone(), log.clone(), lost));

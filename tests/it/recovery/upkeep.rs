@@ -5,10 +5,11 @@ use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::{FileExt, symlink};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use lockstep::member::boot::{STORE_PATH, WAL_DIR};
-use lockstep::proto::etcdserverpb::DefragmentRequest;
+use lockstep::proto::etcdserverpb::{DefragmentRequest, MoveLeaderRequest};
 use serde_json::Value;
 
 use crate::auth::users::with_alice;
@@ -22,6 +23,8 @@ use crate::util::wait::{PATIENCE, eventually};
 
 const SEGMENT: &str = "0000000000000001.seg";
 const DOCTOR: &str = "`lockstepctl doctor";
+/// A member without files exits only if its streams outlast every pause.
+const LASTING_STREAMS: &str = "--raft-read-timeout=60s";
 
 fn get(member: &Member, path: &str) -> (u16, String) {
     eventually(path, || http_get(&member.client_url(), path))
@@ -126,13 +129,12 @@ fn root_can_save_the_last_copy() {
 
 #[test]
 fn a_member_without_files_exits_only_if_the_others_do_without_it() {
-    let mut cluster = Cluster::lockstep(3, &[]);
+    let mut cluster = Cluster::lockstep(3, &[LASTING_STREAMS]);
     (0..3).for_each(|i| cluster.set(i, "key", ""));
     let leader = cluster.leader();
     let second = (leader + 1) % 3;
     let member = &mut cluster.members[leader];
     fs::remove_file(member.data_dir.join(STORE_PATH)).unwrap();
-    examine(member);
     assert_eq!(member.wait_end().code(), Some(1));
     assert!(member.log().contains(&format!("{DOCTOR} --data-dir {}", member.data_dir.display())));
     eventually("a write", || cluster.client(second).put(put("key", "")));
@@ -140,10 +142,101 @@ fn a_member_without_files_exits_only_if_the_others_do_without_it() {
     let member = &cluster.members[second];
     fs::remove_file(member.data_dir.join(STORE_PATH)).unwrap();
     eventually("the loss is noticed", || examine(member)["files_lost"].is_string());
-    // Each look makes it propose an entry.
-    let stored = [(); 4].map(|()| examine(member)["last_index"].clone());
-    assert_eq!(stored[0], stored[3]);
+    let stored = examine(member)["last_index"].clone();
+    let third = cluster.client((leader + 2) % 3);
+    assert!(third.put(put("key", "")).is_err());
+    assert_eq!(examine(member)["last_index"], stored);
     cluster.client(second).snapshot().expect("a snapshot");
+}
+
+#[test]
+fn a_member_without_files_exits_although_it_cannot_store_the_next_term() {
+    let mut cluster = Cluster::lockstep(3, &[LASTING_STREAMS]);
+    (0..3).for_each(|i| cluster.set(i, "key", ""));
+    let leader = cluster.leader();
+    let (member, second) = (&cluster.members[leader], (leader + 1) % 3);
+    fs::remove_file(member.data_dir.join(STORE_PATH)).unwrap();
+    member.wait_for_log("this member has lost its files");
+    member.signal(libc::SIGSTOP);
+    // A read index would tell it that the next leader's first entry is committed. It is never sent a second one.
+    cluster.set(second, "key", "");
+    member.signal(libc::SIGCONT);
+    assert_eq!(cluster.members[leader].wait_end().code(), Some(1));
+}
+
+/// Starts a cluster whose member 2 has lost its store, and has the last copy of the value. The others are down, and
+/// have returned to copies that lack `writes` entries.
+fn with_last_copy(value: &[u8], writes: usize) -> Cluster {
+    let mut cluster = Cluster::lockstep(3, &[]);
+    (0..3).for_each(|i| cluster.set(i, "key", ""));
+    let old = |member: &Member| member.data_dir.with_extension("old");
+    for member in &cluster.members[..2] {
+        member.signal(libc::SIGSTOP);
+        assert!(Command::new("cp").arg("-a").arg(&member.data_dir).arg(old(member)).status().unwrap().success());
+        member.signal(libc::SIGCONT);
+    }
+    (0..writes).for_each(|_| cluster.set(2, "key", value));
+    let applied = cluster.status(2).raft_applied_index;
+    eventually("the value is stored", || examine(&cluster.members[2])["last_index"].as_u64() >= Some(applied));
+    for member in &mut cluster.members[..2] {
+        member.kill();
+        fs::remove_dir_all(&member.data_dir).and_then(|()| fs::rename(old(member), &member.data_dir)).unwrap();
+    }
+    eventually("no leader", || metric(&cluster.members[2], "etcd_server_has_leader") == 0.0);
+    let member = &cluster.members[2];
+    fs::rename(member.data_dir.join(STORE_PATH), cluster.dir().join("away")).unwrap();
+    member.wait_for_log("this member has lost its files");
+    cluster
+}
+
+/// Checks that member 2 would exit, gives a snapshot with the value, and exits once its store is back.
+fn exit_after_saving(mut cluster: Cluster, value: &[u8]) -> Option<i32> {
+    let member = &cluster.members[2];
+    member.wait_for_log("this member would exit");
+    (0..3).for_each(|_| assert!(examine(member)["files_lost"].is_string()));
+    let parts = cluster.client(2).snapshot().expect("a snapshot");
+    assert!(!positions(&Vec::from_iter(parts.into_iter().flat_map(|part| part.blob)), value).is_empty());
+    fs::rename(cluster.dir().join("away"), member.data_dir.join(STORE_PATH)).unwrap();
+    cluster.members[2].wait_end().code()
+}
+
+#[test]
+fn the_last_copy_stays_open_if_an_old_copy_removes_its_member() {
+    let value = noise(100);
+    let mut cluster = with_last_copy(&value, 1);
+    cluster.members[0].add_flags(&["--force-new-cluster"]);
+    cluster.members[0].spawn();
+    assert_eq!(exit_after_saving(cluster, &value), Some(0));
+}
+
+#[test]
+fn the_last_copy_stays_open_if_old_copies_contradict_it() {
+    let value = noise(100);
+    let mut cluster = with_last_copy(&value, 100);
+    cluster.members[..2].iter_mut().for_each(Member::spawn);
+    // Each leader sends it one append, which may be lost.
+    eventually("the contradiction", || {
+        for (from, to) in [(0, 1), (1, 0)] {
+            drop(cluster.client(from).move_leader(MoveLeaderRequest { target_id: cluster.member_id(to) }));
+        }
+        cluster.members[2].log().contains("this member would exit")
+    });
+    assert_eq!(exit_after_saving(cluster, &value), Some(1));
+}
+
+#[test]
+fn a_member_without_files_does_not_trust_peers_that_have_been_away() {
+    let mut cluster = Cluster::lockstep(3, &[]);
+    (0..3).for_each(|i| cluster.set(i, "key", ""));
+    cluster.members[..2].iter_mut().for_each(Member::kill);
+    fs::remove_file(cluster.members[2].data_dir.join(STORE_PATH)).unwrap();
+    cluster.members[2].wait_for_log("this member has lost its files");
+    cluster.members[..2].iter_mut().for_each(Member::spawn);
+    cluster.set(0, "key", "");
+    let member = &cluster.members[2];
+    eventually("a leader", || metric(member, "etcd_server_has_leader") == 1.0);
+    member.wait_for_log("this member does not keep up");
+    (0..3).for_each(|_| assert!(examine(member)["files_lost"].is_string()));
 }
 
 #[test]

@@ -25,7 +25,6 @@ pub(super) struct LogThread {
 const GATHER_PART: u32 = 4;
 const GATHER_LIMIT: Duration = Duration::from_millis(5);
 const GATHER_WORTH: Duration = Duration::from_micros(100);
-const LOST_FILES_PAUSE: Duration = Duration::from_millis(100);
 
 /// Whether this work writes a new term, vote or snapshot mark, but no entries. An election may depend on this write,
 /// so the thread does not wait for more entries before it syncs.
@@ -53,10 +52,11 @@ impl LogThread {
                 return;
             }
             self.gather(&inbox, &mut waiting);
-            // An only voter has refused all writes before they came here, and needs its log for logins.
+            // Nothing is acknowledged, and no vote is given, from files that no boot would find. An only voter has
+            // refused all writes before they came here, and needs its log for logins.
             if node.upkeep.has_lost_files()
                 && node.membership().voters().any(|voter| voter.id != node.member_id)
-                && !self.wait_for_files()
+                && !node.wait_for_files()
             {
                 return;
             }
@@ -112,7 +112,7 @@ impl LogThread {
         // A deleted directory has no place for the next segment, but the exit would close what may be the last copy.
         if self.out.iter().any(|output| matches!(output, Output::Fatal(_))) {
             self.wires.node.upkeep.look_for_files();
-            self.wait_for_files();
+            self.wires.node.wait_for_files();
         }
         for output in self.out.drain(..) {
             match output {
@@ -120,16 +120,6 @@ impl LogThread {
                 output => self.wires.deliver(output),
             }
         }
-    }
-
-    /// Nothing is acknowledged, and no vote is given, from files that no boot would find. Returns false if the member
-    /// stops first.
-    fn wait_for_files(&self) -> bool {
-        let node = &self.wires.node;
-        while node.upkeep.has_lost_files() && !node.is_stopping() {
-            std::thread::sleep(LOST_FILES_PAUSE);
-        }
-        !node.upkeep.has_lost_files()
     }
 
     /// If syncs are slow, waits briefly for the next requests of the clients whose entries were in the last sync.
