@@ -5,14 +5,15 @@ use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::{FileExt, symlink};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use lockstep::member::boot::{STORE_PATH, WAL_DIR};
 use lockstep::proto::etcdserverpb::{DefragmentRequest, MoveLeaderRequest};
 use serde_json::Value;
 
+use super::repair::copy_dir;
 use crate::auth::users::with_alice;
+use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind, Member};
 use crate::util::http::{Connection, connect, http_get};
 use crate::util::metrics::Page;
@@ -37,6 +38,11 @@ fn examine(member: &Member) -> Value {
 
 fn metric(member: &Member, name: &str) -> f64 {
     Page::of(&member.client_url()).value(name)
+}
+
+fn snapshot_has(client: &Client, value: &[u8]) -> bool {
+    let snapshot = Vec::from_iter(client.snapshot().expect("a snapshot").into_iter().flat_map(|part| part.blob));
+    !positions(&snapshot, value).is_empty()
 }
 
 /// Writes a value, and flips one of its bits in the log of each of these members.
@@ -123,8 +129,7 @@ fn root_can_save_the_last_copy() {
     eventually("the deletion", || fs::remove_dir_all(&member.data_dir));
     eventually("the loss is noticed", || metric(member, "lockstep_files_lost") == 1.0);
     root.log_in("root", "root").expect("a login");
-    let snapshot = Vec::from_iter(root.snapshot().expect("a snapshot").into_iter().flat_map(|part| part.blob));
-    assert!(!positions(&snapshot, &value).is_empty());
+    assert!(snapshot_has(&root, &value));
 }
 
 #[test]
@@ -172,7 +177,7 @@ fn with_last_copy(value: &[u8], writes: usize) -> Cluster {
     let old = |member: &Member| member.data_dir.with_extension("old");
     for member in &cluster.members[..2] {
         member.signal(libc::SIGSTOP);
-        assert!(Command::new("cp").arg("-a").arg(&member.data_dir).arg(old(member)).status().unwrap().success());
+        copy_dir(&member.data_dir, &old(member));
         member.signal(libc::SIGCONT);
     }
     (0..writes).for_each(|_| cluster.set(2, "key", value));
@@ -194,8 +199,7 @@ fn exit_after_saving(mut cluster: Cluster, value: &[u8]) -> Option<i32> {
     let member = &cluster.members[2];
     member.wait_for_log("this member would exit");
     (0..3).for_each(|_| assert!(examine(member)["files_lost"].is_string()));
-    let parts = cluster.client(2).snapshot().expect("a snapshot");
-    assert!(!positions(&Vec::from_iter(parts.into_iter().flat_map(|part| part.blob)), value).is_empty());
+    assert!(snapshot_has(&cluster.client(2), value));
     fs::rename(cluster.dir().join("away"), member.data_dir.join(STORE_PATH)).unwrap();
     cluster.members[2].wait_end().code()
 }
