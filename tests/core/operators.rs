@@ -44,6 +44,14 @@ fn old_copies_stop_rejoining_if_their_leader_is_rolled_back_too() {
     assert!(traces.iter().any(|trace| trace.matches("asks for a repair").count() >= 2), "{traces:#?}");
 }
 
+/// A fetched store hides the rollback from the leader, which has seen requests of two later boots.
+#[test]
+fn a_member_serves_after_a_rollback_to_a_damaged_store() {
+    let acts = lines_of("4s stop 3; 4s damage-store 3; 5s image 3; 5s start 3; 7s crash 3; 11s roll-back 3");
+    let trace = played(&format!("members 3\nuntil 14s\ndefaults server\n{acts}"));
+    assert_eq!(trace.matches("3 has published itself").count(), 4, "{trace}");
+}
+
 #[test]
 fn a_member_of_the_same_history_is_repaired() {
     check("4s image 1; 7s roll-back 1", "1 puts its files aside");

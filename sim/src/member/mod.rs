@@ -396,14 +396,14 @@ impl SimMember {
     }
 
     pub(crate) fn try_boot(&mut self) -> Result<Vec<Event>, boot::Error> {
-        self.boot_with(&self.setup.boot_config(self.id))
+        self.boot_with(&self.setup.boot_config(self.id), 0)
     }
 
-    pub(crate) fn boot_with(&mut self, config: &boot::Config) -> Result<Vec<Event>, boot::Error> {
+    pub(crate) fn boot_with(&mut self, config: &boot::Config, unix_s: u64) -> Result<Vec<Event>, boot::Error> {
         assert!(self.process.is_none(), "member {} is running", self.id);
         let disk = Arc::new(self.disk.clone());
         let snapshots = Arc::new(Snapshots::new(disk.clone(), self.setup.store_options()));
-        let mut booted = boot::boot(disk.clone(), disk, config)?;
+        let mut booted = boot::boot_at(disk.clone(), disk, config, unix_s)?;
         assert_eq!(booted.member_id, self.id, "the disk is this member's");
         if let Some(bytes) = self.setup.log_slack_bytes {
             booted.consensus.set_log_slack_bytes(bytes);

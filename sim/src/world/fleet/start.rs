@@ -26,6 +26,9 @@ use super::ledger::Past;
 use crate::fault::change::peer_url;
 use crate::member::{self, SimMember};
 
+/// The wall clock at the start of a run.
+const UNIX_START_S: u64 = 1_800_000_000;
+
 /// How a member without entries gets them.
 enum Entry {
     Initial(Local, Vec<Member>),
@@ -268,7 +271,8 @@ impl Fleet {
         {
             bump::raise_revision(booted, amount).expect("its disk works");
         }
-        let events = match member.boot_with(&config) {
+        // As in the server, the clock keeps a disk that was rolled back from repeating a boot epoch.
+        let events = match member.boot_with(&config, UNIX_START_S + self.now.0 / 1_000) {
             Ok(events) => events,
             Err(error) => {
                 start.failed(&error);
