@@ -51,7 +51,8 @@ pub mod interop;
 pub mod member;
 pub mod mvcc;
 pub mod ports;
-mod released;
+#[doc(hidden)]
+pub mod released;
 #[doc(hidden)]
 pub mod tunable;
 pub mod wal;

@@ -202,7 +202,8 @@ pub mod membership {
     /// Tracks which log entries the members of a cluster can apply, so that a new release can introduce entries that
     /// the previous release does not know.
     pub mod generation {
-        pub use lockstep_core::member::membership::generation::{Generation, publication};
+        pub use lockstep_core::member::membership::generation::publication;
+        pub use lockstep_core::released::Generation;
     }
 
     /// Keeps a member with an empty data directory out of raft until it is known that the member is new to the cluster.

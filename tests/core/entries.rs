@@ -284,17 +284,17 @@ fn new_entry_kinds_are_proposed_only_after_every_member_has_announced_support() 
     const NEW: Generation = Generation::NEWEST;
     let knows = Some(Announcement { generation: NEW as u64, asks: false });
     let mut machine = Machine::new();
-    assert!(!machine.members().all_apply(NEW));
+    assert!(!NEW.is_known_to_all(&machine.members()));
     for id in [1, 2] {
         machine.add(id);
-        assert!(!machine.members().all_apply(NEW), "{id} has not run");
+        assert!(!NEW.is_known_to_all(&machine.members()), "{id} has not run");
         machine.request(publish(id, knows));
-        assert!(machine.members().all_apply(NEW));
+        assert!(NEW.is_known_to_all(&machine.members()));
     }
     // Each member announces the newest kind of entry that it can apply. This announcement survives a restart, and
     // also a membership change that updates the member without an announcement.
     machine = machine.restart();
-    assert!(machine.members().all_apply(NEW));
+    assert!(NEW.is_known_to_all(&machine.members()));
     let change = ConfChange {
         id: None,
         r#type: Some(ConfChangeType::ConfChangeUpdateNode as i32),
@@ -302,15 +302,15 @@ fn new_entry_kinds_are_proposed_only_after_every_member_has_announced_support() 
         context: Some(br#"{"id":2,"peerURLs":["http://other"]}"#.as_slice().into()),
     };
     assert_eq!(machine.apply(EntryType::EntryConfChange, &[change.encode_to_vec()]), None);
-    assert!(machine.members().all_apply(NEW));
+    assert!(NEW.is_known_to_all(&machine.members()));
     assert!(!machine.members().lacks_announcements(1));
     // Member 2 now runs etcd or a release without announcements, which publishes only a name and client URLs.
     machine.request(publish(2, None));
-    assert!(!machine.members().all_apply(NEW));
+    assert!(!NEW.is_known_to_all(&machine.members()));
     machine = machine.restart();
-    assert!(!machine.members().all_apply(NEW) && machine.members().lacks_announcements(1));
+    assert!(!NEW.is_known_to_all(&machine.members()) && machine.members().lacks_announcements(1));
     // Member 2 is upgraded again, and requests the announcements that it has missed.
     machine.request(publish(2, Some(Announcement { generation: NEW as u64, asks: true })));
     let members = machine.members();
-    assert_eq!((members.all_apply(NEW), members.asked(1), members.asked(2)), (true, 1, 0));
+    assert_eq!((NEW.is_known_to_all(&members), members.asked(1), members.asked(2)), (true, 1, 0));
 }

@@ -411,7 +411,7 @@ pub fn begin_with_own_lease(place: Place, goal: Goal) -> (Contender, Request) {
     (Contender { may_be_repeated: false, ..contender }, request)
 }
 
-/// [`Contender::step`] with the result of [`all_claim`](super::membership::generation::all_claim).
+/// [`Contender::step`] in a cluster that may not know `Generation::ClaimedKeys`.
 pub fn step_in_cluster(contender: &mut Contender, do_all_claim: bool, input: Input) -> Effects {
     contender.do_all_claim = do_all_claim;
     contender.step(input)

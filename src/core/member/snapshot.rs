@@ -92,7 +92,7 @@ pub fn write(view: &Arc<View>, out: &mut dyn io::Write) -> Result<(), store::Err
 pub fn write_store(view: &View, from: read::Revision, out: &mut dyn io::Write) -> io::Result<()> {
     let membership = Membership::load(view).map_err(io::Error::other)?;
     // A member that has never started, such as a new receiver, is not on its way through an upgrade.
-    let packs = membership.without(Generation::PackedRows).all(|member| member.name.is_empty());
+    let packs = Generation::PackedRows.unknown_to(&membership).all(|member| member.name.is_empty());
     transfer::send(view, from, packs, out)
 }
 

@@ -224,7 +224,7 @@ impl Kv {
     }
 
     async fn check_nested(&self, asked: &Asked<'_>, request: &pb::TxnRequest) -> Result<(), EtcdError> {
-        let is_read_by_all = self.node.membership().all_apply(Generation::NestedTxns);
+        let is_read_by_all = Generation::NestedTxns.is_known_to_all(&self.node.membership());
         let (max_ops, bytes, request) = (self.max_txn_ops, request.encoded_len() as u64, request.clone());
         let check = move || {
             let checked = check::nested_txn(&request, max_ops, is_read_by_all);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::membership::generation::all_claim;
+use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::queue::{self, Contender, Goal, Input, Place, Won};
 use lockstep_proto::etcdserverpb::kv_server::Kv as _;
 use lockstep_proto::etcdserverpb::lease_server::Lease as _;
@@ -214,7 +214,7 @@ impl Call {
     fn step(&mut self, input: Input) -> Option<Result<Won, String>> {
         let is_repeated = queue::is_leaving(&self.contender);
         let was_refused = matches!(&input, Input::Failed { message, .. } if message != EtcdError::Timeout.message());
-        let do_all_claim = all_claim(&self.session.queues.node.membership());
+        let do_all_claim = Generation::ClaimedKeys.is_known_to_all(&self.session.queues.node.membership());
         let effects = queue::step_in_cluster(&mut self.contender, do_all_claim, input);
         match effects.request {
             Some(queue::Request::Txn(txn)) if queue::is_leaving(&self.contender) => {

@@ -33,7 +33,7 @@ impl tenancy_server::Tenancy for Tenancy {
             node.confirm().await?;
             // Even a refused entry would close the way back to an earlier release.
             let (name, _) = node.fairness.tenants().after(change).map_err(Status::failed_precondition)?;
-            let old = Vec::from_iter(node.membership().running_without(Generation::Tenants).map(|m| m.shown()));
+            let old = Vec::from_iter(Generation::Tenants.unknown_to_running(&node.membership()).map(|m| m.shown()));
             let old = old.join(", ");
             if !old.is_empty() {
                 return Err(Status::failed_precondition(format!(

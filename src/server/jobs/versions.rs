@@ -56,7 +56,7 @@ pub(crate) async fn publish_when_asked(node: Arc<Node>, name: String, client_url
         let (wanted, announced) = (generation_to_announce(&node).await, announced(&node));
         let generation = wanted.unwrap_or(announced);
         // The snapshot of an etcd has no announcements.
-        let is_forgotten = node.membership().without(Generation::NestedTxns).any(|member| member.id == node.member_id);
+        let is_forgotten = Generation::NestedTxns.unknown_to(&node.membership()).any(|it| it.id == node.member_id);
         if is_asked || generation != announced || is_forgotten && wanted.is_some() {
             publish_as(&node, &name, &client_urls, generation, false).await;
         }
@@ -72,7 +72,7 @@ pub(crate) async fn publish_when_asked(node: Arc<Node>, name: String, client_url
 /// The generation that leaves the meaning of etcd's entries as it is.
 fn announced(node: &Node) -> Generation {
     let (membership, id) = (node.membership(), node.member_id);
-    let holds_back = membership.has_announced(id) && !membership.knows(id, Generation::EtcdRules);
+    let holds_back = membership.has_announced(id) && !Generation::EtcdRules.is_known_to(&membership, id);
     if holds_back { Generation::Tenants } else { Generation::NEWEST }
 }
 

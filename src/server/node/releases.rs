@@ -60,7 +60,7 @@ impl Proposer for Node {
 /// that does not answer.
 pub(crate) async fn generation_to_announce(node: &Node) -> Option<Generation> {
     let membership = node.membership();
-    let etcds = membership.running_without(Generation::NestedTxns).filter(|member| member.id != node.member_id);
+    let etcds = Generation::NestedTxns.unknown_to_running(&membership).filter(|member| member.id != node.member_id);
     generation_beside(node.peers(), etcds.map(|etcd| &etcd.peer_urls).collect()).await
 }
 
@@ -71,7 +71,7 @@ pub(crate) async fn follow_etcds(peers: Peers<'_>, booted: &mut Booted, remotes:
     if membership.members().any(|member| membership.has_announced(member.id)) {
         return;
     }
-    let known = membership.running_without(Generation::NestedTxns).filter(|member| member.id != booted.member_id);
+    let known = Generation::NestedTxns.unknown_to_running(&membership).filter(|member| member.id != booted.member_id);
     let started = known.map(|member| &member.peer_urls).chain(remotes.iter().map(|remote| &remote.peer_urls)).collect();
     if generation_beside(peers, started).await == Some(Generation::Tenants) {
         booted.applier.follow_older_etcds();
@@ -138,7 +138,7 @@ pub(crate) async fn all_decode_nested_txns(node: &Node) -> bool {
 /// The members that have not announced this generation, and what they run, if that is known.
 async fn ask_programs(node: &Node, generation: Generation) -> Vec<(Member, Option<Program>)> {
     let membership = node.membership();
-    let others = membership.without(generation).filter(|member| member.id != node.member_id);
+    let others = generation.unknown_to(&membership).filter(|member| member.id != node.member_id);
     let others: Vec<Member> = others.cloned().collect();
     let asking = others.iter().map(|member| ask_program(node.peers(), member));
     let answers = futures_util::future::join_all(asking).await;
@@ -165,7 +165,7 @@ pub(crate) async fn look_after(node: Arc<Node>) {
         }
         let (auth, membership) = (node.auth(), node.membership());
         let is_unknown = |member: &Member| !node.programs.0.lock().contains_key(&member.id);
-        let mut started = membership.without(Generation::Users).filter(|member| !member.client_urls.is_empty());
+        let mut started = Generation::Users.unknown_to(&membership).filter(|member| !member.client_urls.is_empty());
         if started.any(|member| member.id != node.member_id && is_unknown(member)) {
             ask_programs(&node, Generation::Users).await;
         }
@@ -201,7 +201,7 @@ pub(crate) async fn check_permissions(
         }
     };
     // Before its first announcement, this member is among those without it.
-    let others = membership.without(Generation::Users).filter(|member| member.id != own_id);
+    let others = Generation::Users.unknown_to(membership).filter(|member| member.id != own_id);
     futures_util::future::try_join_all(others.cloned().map(ask)).await.map(drop)
 }
 

@@ -38,8 +38,8 @@ impl Fence {
                 let (id, new) = (set.member_id, Generation::EtcdRules);
                 announcement.generation >= new as u64
                     && membership.has_run(id)
-                    && !membership.knows(id, new)
-                    && (membership.has_announced(id) || membership.running_without(new).count() == 1)
+                    && !new.is_known_to(membership, id)
+                    && (membership.has_announced(id) || new.unknown_to_running(membership).count() == 1)
             }
             Command::Put(_)
             | Command::Range(_)

@@ -759,7 +759,7 @@ impl Applier {
 
     fn commit(&mut self, step: &mut Step) {
         self.sweeping.holds_commit = self.store.sweeps() > 0;
-        self.store.set_packing(self.membership.all_apply(Generation::PackedRows));
+        self.store.set_packing(Generation::PackedRows.is_known_to_all(&self.membership));
         if !self.store.is_committing()
             && let Some(batch) = self.store.seal()
         {

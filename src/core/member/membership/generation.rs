@@ -4,8 +4,7 @@
 //! Members are upgraded one by one, and until the last member is upgraded, any of them may return to the previous
 //! release. A member that does not know a kind of entry stops when it reaches such an entry, or ignores the entry.
 //! So at each start, a member announces the newest [`Generation`] that it knows, together with its name. Entries of
-//! a generation are proposed only when [`all_apply`](Membership::all_apply) says that every member knows the
-//! generation.
+//! a generation are proposed only when it [is known to all](Generation::is_known_to_all).
 //!
 //! Announcements are log entries, and the store keeps them with the members. An etcd, or a release of Lockstep that
 //! does not know announcements, publishes only its name at each start, which clears its own previous announcement.
@@ -19,11 +18,8 @@ use super::version::Version;
 use super::{Member, Membership};
 use crate::mvcc::Store;
 
-/// No entry, but a rule of [locks](crate::member::queue): a call writes its key again before it wins with it.
-const CLAIMED_KEYS: u64 = 8;
-
 /// Extensions of the log's entries, in the order in which releases have introduced them. A release that knows one also
-/// knows all before it. The enum is released and exhaustive, so later generations are constants of this module.
+/// knows all before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Generation {
     /// Txns that are nested more than 48 levels deep. A release that does not know this variant skips such txns.
@@ -44,6 +40,8 @@ pub enum Generation {
     /// stored, and password hashes are decoded strictly. A member does not announce this variant beside an etcd that
     /// applies such puts. Also, a permission of an unknown type no longer allows reading.
     EtcdRules = 7,
+    /// No entry, but a rule of [locks](crate::member::queue): a call writes its key again before it wins with it.
+    ClaimedKeys = 8,
 }
 
 /// How an entry is applied that releases disagree about.
@@ -57,8 +55,29 @@ pub(crate) enum Rules {
 }
 
 impl Generation {
-    /// The newest variant. A member that announces it also announces the later generations of this build.
-    pub const NEWEST: Generation = Generation::EtcdRules;
+    pub const NEWEST: Generation = Generation::ClaimedKeys;
+
+    /// Whether every member, learners included, has announced this generation. Check this before each proposal that
+    /// needs the generation. The answer is no while a newly added member has not started yet.
+    pub fn is_known_to_all(self, membership: &Membership) -> bool {
+        !membership.members.is_empty() && self.unknown_to(membership).next().is_none()
+    }
+
+    /// Whether the member `id` has announced this generation.
+    pub fn is_known_to(self, membership: &Membership, id: u64) -> bool {
+        membership.generation(id) >= self as u64
+    }
+
+    /// The members that have not announced this generation.
+    pub fn unknown_to(self, membership: &Membership) -> impl Iterator<Item = &Member> {
+        membership.members.values().filter(move |member| !self.is_known_to(membership, member.id))
+    }
+
+    /// The members that have run, and have not announced this generation. Only they stand in the way of an entry that
+    /// later members are not sent.
+    pub fn unknown_to_running(self, membership: &Membership) -> impl Iterator<Item = &Member> {
+        self.unknown_to(membership).filter(|member| membership.has_run(member.id))
+    }
 }
 
 /// The request with which a member publishes its attributes at each start, and announces [`Generation::NEWEST`]. With
@@ -72,32 +91,10 @@ pub fn publication(member_id: u64, attributes: Attributes, asks: bool) -> Intern
 }
 
 pub fn announcement(generation: Generation, asks: bool) -> Announcement {
-    Announcement { generation: if generation == Generation::NEWEST { CLAIMED_KEYS } else { generation as u64 }, asks }
-}
-
-/// Whether the calls of `Lock` and `Campaign` claim their keys at every member.
-pub fn all_claim(membership: &Membership) -> bool {
-    membership.members.keys().all(|id| membership.generation(*id) >= CLAIMED_KEYS)
+    Announcement { generation: generation as u64, asks }
 }
 
 impl Membership {
-    /// Whether every member, learners included, has announced that it knows this generation. Check this before each
-    /// proposal that needs the generation. The answer is no while a newly added member has not started yet.
-    pub fn all_apply(&self, generation: Generation) -> bool {
-        let mut ids = self.members.keys();
-        !self.members.is_empty() && ids.all(|id| self.generation(*id) >= generation as u64)
-    }
-
-    /// The members that have not announced that they know this generation, by name, or by id if they have not started.
-    pub fn lacking(&self, generation: Generation) -> Vec<String> {
-        self.without(generation).map(Member::shown).collect()
-    }
-
-    /// The members that have not announced that they know this generation.
-    pub fn without(&self, generation: Generation) -> impl Iterator<Item = &Member> {
-        self.members.values().filter(move |member| self.generation(member.id) < generation as u64)
-    }
-
     /// Whether an etcd has proposed the request with this id. An etcd's request ids begin with the last 16 bits of its
     /// member id, and it publishes its client URLs before it proposes a client's request, but announces nothing. The
     /// request ids of Lockstep are hashes.
@@ -130,13 +127,6 @@ impl Membership {
         if all_agree { Rules::Etcd } else { Rules::Former }
     }
 
-    /// The members that have run, and have not announced this generation. Only they stand in the way of an entry that
-    /// later members are not sent.
-    #[doc(hidden)]
-    pub fn running_without(&self, generation: Generation) -> impl Iterator<Item = &Member> {
-        self.without(generation).filter(|member| self.has_run(member.id))
-    }
-
     /// Whether this member has published its attributes. An initial member has its name before that.
     pub(crate) fn has_run(&self, id: u64) -> bool {
         self.has_announced(id) || self.member(id).is_some_and(|member| !member.client_urls.is_empty())
@@ -144,17 +134,12 @@ impl Membership {
 
     /// Whether a member has run without an announcement, as an etcd does.
     pub(crate) fn has_etcd(&self) -> bool {
-        self.running_without(Generation::NestedTxns).next().is_some()
+        Generation::NestedTxns.unknown_to_running(self).next().is_some()
     }
 
     /// Whether a member may be an etcd. That is not known of a member that has not started yet.
     pub fn may_have_etcd(&self) -> bool {
         self.members.keys().any(|id| !self.has_announced(*id))
-    }
-
-    /// Whether this member has announced that it knows this generation.
-    pub fn knows(&self, id: u64, generation: Generation) -> bool {
-        self.generation(id) >= generation as u64
     }
 
     /// Whether the membership contains an announcement by this member.

@@ -162,7 +162,7 @@ impl Checks<'_> {
 
     /// The way of a promotion from this follower to its leader. `has_users` says that authentication is enabled.
     pub fn promotion(&self, has_users: bool, has_token: bool) -> Promotion {
-        if has_users && self.membership.knows(self.leader, Generation::GuardedPromotions) {
+        if has_users && Generation::GuardedPromotions.is_known_to(self.membership, self.leader) {
             return Promotion::AskReadiness;
         }
         match has_users && !has_token && !self.membership.has_announced(self.leader) {
@@ -176,7 +176,7 @@ impl Checks<'_> {
     /// led.
     pub fn promotes_without_token(&self) -> bool {
         self.membership.voters().any(|voter| {
-            let knows = |generation| self.membership.knows(voter.id, generation);
+            let knows = |generation: Generation| generation.is_known_to(self.membership, voter.id);
             voter.id != self.local && knows(Generation::Users) && !knows(Generation::GuardedPromotions)
         })
     }
