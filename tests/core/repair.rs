@@ -140,6 +140,24 @@ fn a_mended_store_equals_its_twin_whichever_block_was_damaged() {
     assert!(mended >= 15 && (1..=3).contains(&replaced), "{mended} were mended, and {replaced} need a store");
 }
 
+/// The compaction leaves the rows around a damaged page. One of them has a damaged value, which the peer has deleted.
+#[test]
+fn a_row_that_a_compaction_has_left_is_not_waited_for() {
+    let [mut open, mut twin] = [(); 2].map(|()| Open::on(MemDisk::new()));
+    open.write(1, 300);
+    twin.write(1, 300);
+    let (file, rows) = (open.disk.contents("db").expect("the file"), open.rows());
+    for (from, sizes) in [(200, 200..300), (200, 600..700), (230, 600..700), (170, 600..700)] {
+        let row = rows[from..].iter().find(|row| sizes.contains(&row.value.len())).expect("such a row");
+        let at = file.windows(32).position(|window| window == &row.value[100..132]).expect("it is in the file");
+        open.disk.flip_bit("db", at as u64, 0).expect("the file");
+    }
+    open.compact(0);
+    twin.compact(0);
+    open.store.view().verify(Revision::default(), usize::MAX);
+    assert!(matches!(open.mend(&mut Mender::default(), &twin), Step::Replace));
+}
+
 /// The index already lacks rows that the compaction has yet to delete.
 #[test]
 fn no_page_is_mended_during_a_compaction() {

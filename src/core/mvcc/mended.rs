@@ -69,7 +69,7 @@ pub struct LostRows {
 pub enum Unmendable {
     /// A compaction is under way.
     NotYet,
-    /// The damage is too large, in a bucket, or in a page that each commit needs.
+    /// The damage is too large, in a bucket, in a page that each commit needs, or in a row that peers have deleted.
     NeedsStore,
 }
 
@@ -122,7 +122,11 @@ impl View {
                     Stored::Stub(stub) => Some(Proof::Stub { row_len: stub.row_len, row_hash: stub.row_hash }),
                     Stored::Row(_) => None,
                 });
-                lost.wanted.extend(proof.ok().flatten().flatten().map(|proof| (revision, proof)));
+                let Ok(Some(Some(proof))) = proof else { continue };
+                if self.is_left_by_compaction(revision) {
+                    return Err(Unmendable::NeedsStore);
+                }
+                lost.wanted.insert(revision, proof);
             } else if lost.gaps.len() < GAPS_AT_A_TIME && lost.gaps.iter().all(|gap| gap.to <= revision) {
                 self.add_gap(revision, &mut lost)?;
             }
@@ -144,12 +148,29 @@ impl View {
         rows
     }
 
+    fn is_compacting(&self) -> Result<bool, Unmendable> {
+        let (reader, compact_rev) = (&self.base().reader, self.stamp().compact_rev);
+        let finished = reader.entry(Bucket::Meta, META_FINISHED_COMPACT).map_err(|_| Unmendable::NeedsStore)?;
+        Ok(finished.and_then(|key| parse_row_key(&key)).is_none_or(|at| at.main < compact_rev) && compact_rev > 0)
+    }
+
+    /// A compaction leaves the rows around an unreadable page in the file. No peer has them any more.
+    fn is_left_by_compaction(&self, revision: Revision) -> bool {
+        let compact_rev = self.stamp().compact_rev;
+        let is_dead = |stored: Stored<'_>| {
+            let found = stored.header(revision).map(|header| self.index().get(header.key, compact_rev));
+            matches!(found, Ok(Ok(live)) if live != Some(revision))
+        };
+        revision.main <= compact_rev
+            && self.is_compacting() == Ok(false)
+            && matches!(self.base().reader.with_stored(revision, is_dead), Ok(Some(true)))
+    }
+
     fn add_gap(&self, place: Revision, lost: &mut LostRows) -> Result<(), Unmendable> {
         let (reader, compact_rev) = (&self.base().reader, self.stamp().compact_rev);
         let since_index = reader.consistent_index().ok_or(Unmendable::NeedsStore)?;
         // During a compaction, the index lacks rows that later commits will delete, and must find in a rewritten file.
-        let finished = reader.entry(Bucket::Meta, META_FINISHED_COMPACT).map_err(|_| Unmendable::NeedsStore)?;
-        if finished.and_then(|key| parse_row_key(&key)).is_none_or(|at| at.main < compact_rev) && compact_rev > 0 {
+        if self.is_compacting()? {
             return Err(Unmendable::NotYet);
         }
         lost.file.mended.expects_gaps.store(true, Ordering::SeqCst);
