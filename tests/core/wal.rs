@@ -337,20 +337,25 @@ fn damage_is_reported_with_its_place() {
         |disk| disk.flip_bit("member/wal/0000000000000003.seg", 9, 0).unwrap(),
         &["0000000000000003.seg is damaged at offset 0: the version in its header is wrong"],
     );
-    // The header of another format has another checksum.
+    // The later sectors show that the file has our format.
     check(
-        |disk| [9, 124].into_iter().for_each(|at| disk.flip_bit("member/wal/0000000000000003.seg", at, 0).unwrap()),
-        &["0000000000000003.seg has format version 258", "start the newer release that wrote it"],
+        |disk| [8, 30].into_iter().for_each(|at| disk.flip_bit("member/wal/0000000000000003.seg", at, 0).unwrap()),
+        &["0000000000000003.seg is damaged at offset 0: the version in its header is wrong"],
     );
+    /// Another format has other checksums.
+    fn give_format(disk: &MemDisk, version: u16) {
+        let path = "member/wal/0000000000000003.seg";
+        let mut bytes = disk.contents(path).unwrap();
+        bytes.iter_mut().skip(124).step_by(512).for_each(|byte| *byte = !*byte);
+        bytes[8..10].copy_from_slice(&version.to_le_bytes());
+        disk.plant(path, &bytes).unwrap();
+    }
     check(
-        |disk| {
-            let path = "member/wal/0000000000000003.seg";
-            let mut bytes = disk.contents(path).unwrap();
-            (bytes[8], bytes[124]) = (1, !bytes[124]);
-            disk.plant(path, &bytes).unwrap();
-        },
-        &["0000000000000003.seg has format version 1"],
+        |disk| give_format(disk, 3),
+        &["0000000000000003.seg has format version 3", "start the newer release that wrote it"],
     );
+    check(|disk| give_format(disk, 514), &["the version in its header is wrong"]);
+    check(|disk| give_format(disk, 1), &["0000000000000003.seg has format version 1"]);
     check(
         |disk| disk.rename("member/wal/0000000000000003.seg", "member/wal/0000000000000004.seg").unwrap(),
         &["0000000000000003.seg is missing"],

@@ -8,6 +8,9 @@ use super::format::{HEADER_BYTES, Header, HeaderError, Kind, PREFIX_BYTES, Posit
 use super::sectors::Sectors;
 use crate::tunable::Tunable;
 
+/// No format will have a higher version.
+const MOST_VERSION: u32 = 255;
+
 const READ_AHEAD_BYTES: Tunable = Tunable::new(256 << 10, 4 << 10);
 
 /// One verified record. The payload is borrowed from the cursor's buffer.
@@ -93,8 +96,10 @@ impl Cursor {
         let bytes = *bytes.first_chunk().expect("a header's length");
         Header::decode(&bytes).map_err(|error| match error {
             // Another format may have other checksums, so a wrong one alone is no proof of damage.
-            HeaderError::Version(_) | HeaderError::Older(_)
-                if Header::is_sound_but_for_version(bytes)
+            HeaderError::Version(version) | HeaderError::Older(version)
+                if (version > MOST_VERSION
+                    || Header::is_sound_but_for_version(bytes)
+                    || self.file.has_sound_sector())
                     && matches!(self.file.corrupt_sector(0, HEADER_BYTES), Ok(Some(_))) =>
             {
                 Error::corrupt(&path, 0, "the version in its header is wrong")

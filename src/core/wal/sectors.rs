@@ -201,4 +201,10 @@ impl Sectors {
         }
         Ok(None)
     }
+
+    /// Whether one of the first sectors has data and our checksum, which shows the file's format.
+    pub(super) fn has_sound_sector(&self) -> bool {
+        let mut raw = [0; SECTOR];
+        (0..16).any(|sector| self.read_sectors(sector, &mut raw).is_ok() && raw != [0; SECTOR] && verifies(&raw))
+    }
 }
