@@ -76,6 +76,19 @@ fn empty_members_that_start_first_wait_for_a_restored_one() {
     }
 }
 
+/// The restored member is cut off between the survey of the empty ones and their boot.
+#[test]
+fn empty_members_keep_waiting_for_a_restored_one_that_falls_silent() {
+    for cut_ms in (220..=260).step_by(10) {
+        let acts = format!(
+            "4s save 1; 5s stop 2,3; 5s restore 1 from 1; 5s wipe 2,3; 5.186s start 2,3; 6.{cut_ms}s isolate 1"
+        );
+        let head = "members 3\nuntil 13s\ndefaults server\nknob auto_rejoin 1";
+        let trace = played(&format!("{head}\n{}", lines_of(&format!("{acts}; 10s connect 1"))));
+        assert_eq!(trace.matches("has published itself").count(), 6, "{trace}");
+    }
+}
+
 #[test]
 fn a_change_that_cannot_finish_does_not_begin() {
     check("7s standby 4; 9s unmount 1; 12s mount 1", "--max-learners (1) is reached");
@@ -87,6 +100,15 @@ fn a_replacement_is_finished_although_the_volume_returns_in_its_middle() {
     let knobs = "members 3\nuntil 32s\ndefaults server\nknob auto_rejoin 1\n9s operator unmount 1";
     let trace = interrupted(knobs, "proposes ConfChangeRemoveNode", "mount 1");
     assert!(trace.contains("1 puts its files aside"), "{trace}");
+}
+
+/// Two replacements compete for the one place of a learner, so the sponsor of 4 fails after the removal.
+#[test]
+fn a_volume_that_returns_without_a_successor_stays_out() {
+    let head = "members 5\nuntil 28s\ndefaults server\nknob auto_rejoin 1\nknob spares 4\nknob replay_seed 43091";
+    let acts = lines_of("3s wipe 1; 3.419s unmount 4");
+    let trace = interrupted(&format!("{head}\n{acts}"), "its change has failed", "mount 4");
+    assert!(trace.contains("4 exits: it was removed"), "{trace}");
 }
 
 #[test]

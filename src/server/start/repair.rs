@@ -116,17 +116,19 @@ impl Repairs<'_> {
         let listener = PreBootListener::shared(repair.presence(), self.tickets.clone());
         let place =
             self.present(&listener, self.drive(repair, &listener, "the data directory is empty", false)).await?;
-        Ok(place.filter(|place| Some((place.member_id, place.cluster_id)) != initial))
+        let joins =
+            |(place, must_join): &(Admission, bool)| *must_join || Some((place.member_id, place.cluster_id)) != initial;
+        Ok(place.filter(joins).map(|(place, _)| place))
     }
 
-    /// Returns the place that an empty member has got.
+    /// Returns the place that an empty member has got, and whether it must join even as an initial member.
     async fn drive(
         &self,
         mut repair: BootRepair,
         listener: &Mutex<PreBootListener>,
         cause: &str,
         is_log_missing: bool,
-    ) -> Result<Option<Admission>, String> {
+    ) -> Result<Option<(Admission, bool)>, String> {
         let (claim, urls) = (Claim::of_files(&self.files), strings(&self.config.initial_advertise_peer_urls));
         // Empty members wait for each caller that tells its URLs, because it may have data.
         let peer_urls = if repair.kind() == Obstacle::Empty && self.files.peers().is_none() { &[][..] } else { &urls };
@@ -237,7 +239,7 @@ impl Repairs<'_> {
         tokio::time::sleep(pause).await;
     }
 
-    async fn finish(&self, outcome: Outcome) -> Result<Option<Admission>, String> {
+    async fn finish(&self, outcome: Outcome) -> Result<Option<(Admission, bool)>, String> {
         match outcome {
             Outcome::Fetched { url, index } => {
                 self.telemetry.repaired(Repair::Store, &format!("fetched the store of entry {index} from {url}"));
@@ -248,11 +250,11 @@ impl Repairs<'_> {
                 self.blocking(|files| files.discard(), "deleting the damaged files").await?;
             }
             Outcome::Bootstrap | Outcome::Postponed => {}
-            Outcome::Enter { place, is_replaced } => {
+            Outcome::Enter { place, is_replaced, must_join } => {
                 if is_replaced {
                     self.telemetry.repaired(Repair::Member, &format!("rejoined as member {:x}", place.member_id));
                 }
-                return Ok(Some(place));
+                return Ok(Some((place, must_join)));
             }
         }
         Ok(None)

@@ -211,9 +211,9 @@ impl Fleet {
         match outcome {
             Outcome::Bootstrap => self.bootstrap(at),
             Outcome::Postponed => self.try_start(at),
-            Outcome::Enter { place: Admission { member_id, cluster_id, members }, .. } => {
+            Outcome::Enter { place: Admission { member_id, cluster_id, members }, must_join, .. } => {
                 let (first, _) = initial(at, &host.named);
-                match !host.joins && (member_id, cluster_id) == (first.member_id, first.cluster_id) {
+                match !host.joins && !must_join && (member_id, cluster_id) == (first.member_id, first.cluster_id) {
                     true => self.bootstrap(at),
                     false => self.join(at, Entry::Joins(Local { member_id, cluster_id }, members)),
                 }

@@ -8,7 +8,7 @@ use std::io::Read;
 
 use super::files::Files;
 use super::helper::{Declined, removed};
-use super::rejoin::{Admission, Applicant, Blocker, Heard, Plan, Presence, Search, Verdict};
+use super::rejoin::{Admission, Applicant, Blocker, Heard, Plan, Presence, Search, Verdict, awaits_quorum};
 use super::store::{Fetcher, Question};
 use super::{DOCTOR, Flags, Obstacle, Part};
 use crate::member::boot;
@@ -65,6 +65,8 @@ pub struct BootRepair {
     began: Option<Instant>,
     has_waited: bool,
     misses_replica: bool,
+    /// The last survey has found a restored peer that waits for its first quorum.
+    meets_restore: bool,
     /// The age at which a survey last ruled out a bootstrap.
     disagreed_ms: u64,
     blockers: BTreeMap<String, Blocker>,
@@ -114,10 +116,7 @@ pub enum Delay {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The store of this entry is in place: boot again.
-    Fetched {
-        url: String,
-        index: u64,
-    },
+    Fetched { url: String, index: u64 },
     /// Call [`Files::put_aside`], and start as an empty member.
     PutAside,
     /// Likewise with [`Files::discard`], because the disk is too small for old and new files.
@@ -129,6 +128,9 @@ pub enum Outcome {
     Enter {
         place: Admission,
         is_replaced: bool,
+        /// A restored peer waits for this member. Even an initial member then joins, whether that peer still answers
+        /// or not.
+        must_join: bool,
     },
 }
 
@@ -203,6 +205,7 @@ impl Setup {
             began,
             has_waited: false,
             misses_replica: false,
+            meets_restore: false,
             disagreed_ms: 0,
             blockers: BTreeMap::new(),
         }
@@ -344,6 +347,7 @@ impl BootRepair {
             self.urls.extend(members.iter().flat_map(|member| member.peer_urls.clone()));
         }
         self.urls.retain(|url| !self.search.applicant.peer_urls.contains(url));
+        self.meets_restore = self.search.founds.is_some_and(|id| heard.iter().any(|(_, it)| awaits_quorum(id, it)));
         let plan = self.search.hear(&heard);
         if plan != Plan::Found {
             self.disagreed_ms = age_ms;
@@ -456,7 +460,7 @@ impl BootRepair {
     }
 
     fn enter(&self, place: Admission) -> Action {
-        Action::End(Ok(Outcome::Enter { place, is_replaced: self.search.is_replaced }))
+        Action::End(Ok(Outcome::Enter { place, is_replaced: self.search.is_replaced, must_join: self.meets_restore }))
     }
 
     fn give_up(&mut self, why: String) -> Action {
