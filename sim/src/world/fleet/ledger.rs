@@ -80,6 +80,8 @@ pub(super) struct Truth {
     pub is_refused: bool,
     /// A leader has shown its member that it lacks entries.
     pub is_shown_old: bool,
+    /// A leader has shown its member that the others have lost its entries, and they have. It waits for the operator.
+    pub is_diverged: bool,
     /// A cluster that was forced out of its history has stopped its member.
     pub is_left_out: bool,
     /// It is a copy of the volume of this machine.
@@ -178,7 +180,7 @@ impl Ledger {
     }
 
     pub(super) fn boots(&mut self, truth: &mut Truth, member_id: u64, is_forced: bool) {
-        (truth.member_id, truth.lacks_log, truth.lacks_store) = (member_id, false, false);
+        (truth.member_id, truth.lacks_log, truth.lacks_store, truth.is_diverged) = (member_id, false, false, false);
         if std::mem::take(&mut truth.is_left_out) && !is_forced {
             self.object("a member that was left out returns", "starts although a recovered cluster has stopped it");
         }
@@ -196,6 +198,13 @@ impl Ledger {
     pub(super) fn forgets_old_copy(&mut self, truth: &mut Truth, is_shared: bool) {
         let has_amnesia = self.lineage(&truth.past).is_some_and(|lineage| lineage.amnesia.is_some());
         truth.is_shown_old &= !(is_shared || has_amnesia);
+    }
+
+    /// The member stops because this leader has other entries. Only a real loss excuses it from serving.
+    pub(super) fn diverges(&mut self, truth: &mut Truth, leader: &Past) {
+        let has_amnesia = self.lineage(&truth.past).is_some_and(|lineage| lineage.amnesia.is_some());
+        // A second cluster has no history until its first commit, so nothing keeps its leader away.
+        truth.is_diverged = has_amnesia || *leader == Past::Empty && truth.past != Past::Empty;
     }
 
     pub(super) fn votes(&mut self, truth: &mut Truth) {
@@ -347,6 +356,15 @@ impl Ledger {
         unseated.extend(members.iter().filter(|member| member.id == change.id() && !member.is_learner).map(home));
         if is_outsider {
             self.object("an outsider becomes a member", "adds a member whose flags describe another cluster");
+        }
+    }
+
+    /// A former volume is back. If its member is removed and has no successor, it cannot tell that a sponsor has done
+    /// that: a limit of the fault model.
+    pub(super) fn returns(&mut self, truth: &Truth) {
+        let at = self.at;
+        if let Some(lineage) = self.lineage(&truth.past).filter(|it| it.members.1.iter().all(|it| home(it) != at)) {
+            lineage.unseated.remove(&at);
         }
     }
 

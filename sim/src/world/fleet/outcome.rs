@@ -241,7 +241,7 @@ impl Fleet {
 }
 
 fn is_available(host: &Host) -> bool {
-    host.is_enabled && !host.is_isolated && host.volume.capacity_bytes.is_none()
+    host.is_enabled && !host.is_isolated && host.volume.capacity_bytes.is_none() && !host.volume.truth.is_diverged
 }
 
 fn may_vote(host: &Host) -> bool {

@@ -78,6 +78,9 @@ impl Fleet {
         if let Some(cause) = cause {
             let _ = record_stop(self.flags(), &self.hosts[&at].files(), cause, reason);
         }
+        if let Some(leader) = self.running(at).filter(|_| cause == Some(Cause::Diverged)).map(|it| it.leader.clone()) {
+            self.judge(at, |ledger, truth| ledger.diverges(truth, &leader));
+        }
         let is_old_copy = matches!(cause, Some(Cause::OldCopy(_)));
         sometimes!(is_old_copy, "judged: fleet's old copy stays out");
         self.host(at).volume.truth.is_shown_old |= is_old_copy;
