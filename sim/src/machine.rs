@@ -40,6 +40,8 @@ pub struct Machine {
     /// The number of faults that cut the clients from this member.
     pub(crate) client_cuts: u64,
     pub(crate) place: Place,
+    /// When its last transfer of a snapshot has ended.
+    pub(crate) snapshot_sent_us: Option<u64>,
     /// The log index up to which the store is durable.
     pub(crate) stored: u64,
     /// The number of active disk faults that allow this member to stop, or to refuse to start.
@@ -50,6 +52,10 @@ pub struct Machine {
     pub(crate) needs: Option<Part>,
     /// Flipped bits whose fault has ended meanwhile: path, offset and mask.
     pub(crate) neglected: Vec<(String, u64, u8)>,
+    /// The life in which the last of these faults has ended.
+    pub(crate) neglected_in: u64,
+    /// Flipped bits that the process has read at its start, and does not need. They are flipped back at the next start.
+    pub(crate) harmless: Vec<(String, u64, u8)>,
     pub(crate) harm: Harm,
     /// The process, while it cannot boot and asks its peers.
     pub(crate) patient: Option<BootRepair>,
@@ -156,11 +162,14 @@ impl Machine {
             has_compacted: false,
             place: if id > knobs.members { Place::Spare } else { Place::Member },
             client_cuts: 0,
+            snapshot_sent_us: None,
             stored: 0,
             damaged: 0,
             excused_beats: 0,
             needs: None,
             neglected: Vec::new(),
+            neglected_in: 0,
+            harmless: Vec::new(),
             harm: Harm::default(),
             patient: None,
             is_guarded: false,

@@ -59,7 +59,7 @@ impl SimMember {
     }
 
     /// What an idle member should have finished or given back.
-    pub(crate) fn leftover(&self) -> Option<&'static str> {
+    pub(crate) fn leftover(&self, may_keep_snapshot: bool) -> Option<&'static str> {
         let process = self.process.as_ref()?;
         // The empty file that records a failed fsync stays until the next start.
         let is_temporary =
@@ -68,7 +68,7 @@ impl SimMember {
         let leftovers = [
             (process.apply.compacts(), "a compaction that does not end"),
             (process.open_defragmentations > 0, "a defragmentation without an answer"),
-            (keeps_view, "a snapshot for its followers"),
+            (keeps_view && !may_keep_snapshot, "a snapshot for its followers"),
             (process.snapshots.wanted() != Some(Revision::default()), "an unfinished snapshot transfer"),
             (self.disk.files().iter().any(is_temporary), "a temporary copy of a store"),
         ];

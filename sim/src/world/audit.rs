@@ -49,7 +49,11 @@ pub(super) fn received_store(site: &Site, id: u64) -> Result<(), Failure> {
 pub(super) fn at_the_end(site: &mut Site) -> Result<(), Failure> {
     for id in site.members() {
         if is_due(site, id) && site.knobs.rest_ms >= LEAST_PHASE_MS {
-            judge(id, "at the end", without_marks(|| is_at_rest(&mut site.machine(id).member)))?;
+            // A leader keeps a snapshot for an election timeout after its last use.
+            let kept_since_us = site.now_us.saturating_sub(2_000 * site.knobs.election_ms);
+            let machine = site.machine(id);
+            let may_keep_snapshot = machine.snapshot_sent_us > Some(kept_since_us);
+            judge(id, "at the end", without_marks(|| is_at_rest(&mut machine.member, may_keep_snapshot)))?;
         }
     }
     Ok(())
@@ -60,9 +64,9 @@ fn is_due(site: &Site, id: u64) -> bool {
     is_sound && site.knobs.audit_seed > 0 && site.knobs.named_checkers_only == 0
 }
 
-fn is_at_rest(member: &mut SimMember) -> Audit {
+fn is_at_rest(member: &mut SimMember, may_keep_snapshot: bool) -> Audit {
     member.finish_store();
-    if let Some(what) = member.leftover() {
+    if let Some(what) = member.leftover(may_keep_snapshot) {
         return Err(("an idle member has leftovers", format!("it still has {what}")));
     }
     let with_rows = !member.may_have_left_rows();

@@ -110,6 +110,7 @@ impl World {
                 events
             }
             What::SnapshotSent { to, ok } => {
+                machine.snapshot_sent_us = Some(now_us);
                 machine.member.input(Input::SnapshotSent { to, ok });
                 Vec::new()
             }

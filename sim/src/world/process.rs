@@ -64,6 +64,9 @@ impl World {
         let now_us = self.site.now_us;
         let machine = self.site.machines.get_mut(&id).expect("a member of this world");
         machine.member.set_clock(machine.clock.now(now_us));
+        for (path, offset, mask) in machine.harmless.drain(..) {
+            machine.member.disk().repair_bits(&path, offset, mask);
+        }
         if self.site.knobs.audit_seed > 0 {
             machine.member.disk().sample_syncs(self.site.knobs.audit_seed << 8 | id);
         }

@@ -106,6 +106,7 @@ impl World {
             return false;
         }
         machine.neglected.extend(flips.iter().map(|(offset, mask)| (path.to_owned(), *offset, *mask)));
+        machine.neglected_in = machine.boot;
         if machine.needs.is_none() {
             self.site.needs_repair(id, part);
             if self.site.is_up(id) {

@@ -1,5 +1,6 @@
 //! What a running member does for its repair: carries out the actions of the core's [`Rounds`].
 
+use lockstep_core::member::boot::STORE_PATH;
 use lockstep_core::member::life_cycle::{Ending, record_stop};
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::history::History;
@@ -203,7 +204,12 @@ impl World {
         } else if machine.needs.take().is_some() {
             // Flipped bits that are left are in unused space, or behind a cache.
             for (path, offset, mask) in machine.neglected.drain(..) {
-                machine.member.disk().repair_bits(&path, offset, mask);
+                // The process has the checksums of what it has read, so it would take the change for damage.
+                if path == STORE_PATH && machine.boot > machine.neglected_in {
+                    machine.harmless.push((path, offset, mask));
+                } else {
+                    machine.member.disk().repair_bits(&path, offset, mask);
+                }
             }
             if machine.harm.store || machine.harm.log {
                 machine.excuse();
