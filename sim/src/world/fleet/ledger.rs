@@ -196,15 +196,13 @@ impl Ledger {
 
     /// The member drops its marker. `is_shared`: the volume of another machine is rolled back, too.
     pub(super) fn forgets_old_copy(&mut self, truth: &mut Truth, is_shared: bool) {
-        let has_amnesia = self.lineage(&truth.past).is_some_and(|lineage| lineage.amnesia.is_some());
-        truth.is_shown_old &= !(is_shared || has_amnesia);
+        truth.is_shown_old &= !(is_shared || self.has_amnesia(&truth.past));
     }
 
     /// The member stops because this leader has other entries. Only a real loss excuses it from serving.
     pub(super) fn diverges(&mut self, truth: &mut Truth, leader: &Past) {
-        let has_amnesia = self.lineage(&truth.past).is_some_and(|lineage| lineage.amnesia.is_some());
         // A second cluster has no history until its first commit, so nothing keeps its leader away.
-        truth.is_diverged = has_amnesia || *leader == Past::Empty && truth.past != Past::Empty;
+        truth.is_diverged = self.has_amnesia(&truth.past) || *leader == Past::Empty && truth.past != Past::Empty;
     }
 
     pub(super) fn votes(&mut self, truth: &mut Truth) {
@@ -417,6 +415,10 @@ impl Ledger {
             (Past::Empty, _) => true,
             (own, other) => self.beginning(own) == self.beginning(other),
         }
+    }
+
+    fn has_amnesia(&self, past: &Past) -> bool {
+        matches!(past, Past::Of(index) if self.lineages[*index].amnesia.is_some())
     }
 
     fn beginning<'a>(&'a self, past: &'a Past) -> &'a Past {

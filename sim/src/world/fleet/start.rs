@@ -23,11 +23,9 @@ use super::Fleet;
 use super::host::{Host, Process, Running, TOKEN, Waiting, home, initial, machine_at};
 use super::jobs::Jobs;
 use super::ledger::Past;
+use crate::clock::unix_ns;
 use crate::fault::change::peer_url;
 use crate::member::{self, SimMember};
-
-/// The wall clock at the start of a run.
-const UNIX_START_S: u64 = 1_800_000_000;
 
 /// How a member without entries gets them.
 enum Entry {
@@ -272,7 +270,7 @@ impl Fleet {
             bump::raise_revision(booted, amount).expect("its disk works");
         }
         // As in the server, the clock keeps a disk that was rolled back from repeating a boot epoch.
-        let events = match member.boot_with(&config, UNIX_START_S + self.now.0 / 1_000) {
+        let events = match member.boot_with(&config, unix_ns(self.now) as u64 / 1_000_000_000) {
             Ok(events) => events,
             Err(error) => {
                 start.failed(&error);
