@@ -27,9 +27,6 @@ pub(crate) struct Doubts {
     lapses: VecDeque<Range<i64>>,
     /// When this member last had a leader and had applied `awaited_index`. `None` during a lapse.
     current_ms: Option<i64>,
-    ticked_ms: i64,
-    /// When this member has caught up after the last gap between its ticks.
-    recovered_ms: i64,
     awaited_index: u64,
     dated_index: u64,
 }
@@ -49,8 +46,6 @@ impl Doubts {
             eras: [Era { after_index: 0, began_unix_ms: time::unix_ms() as i64 }].into(),
             lapses: std::iter::once(i64::MIN..i64::MAX).collect(),
             current_ms: None,
-            ticked_ms: 0,
-            recovered_ms: i64::MIN,
             awaited_index: 0,
             dated_index: 0,
         }
@@ -108,9 +103,6 @@ impl Doubts {
     /// `unnoticed` is how long a member can be cut off before it forgets its leader.
     pub(super) fn tick(&mut self, status: Status, interval: Duration, unnoticed: Duration) {
         let (now_ms, limit_ms) = (self.now_ms(), interval.as_millis() as i64 + TOLERANCE_MS);
-        if now_ms - std::mem::replace(&mut self.ticked_ms, now_ms) > limit_ms {
-            self.recovered_ms = now_ms + RECOVERY_MS;
-        }
         if let Some(last_ms) = self.current_ms.take_if(|last_ms| status.leader == 0 || now_ms - *last_ms > limit_ms) {
             let unnoticed_ms = if status.leader == 0 { unnoticed.as_millis() as i64 } else { 0 };
             self.lapses.push_back(last_ms - unnoticed_ms..i64::MAX);
@@ -123,9 +115,7 @@ impl Doubts {
         self.awaited_index = status.commit;
         if self.current_ms.replace(now_ms).is_none() {
             let last = self.lapses.len() - 1;
-            // A new member serves clients before its next tick, unless the process was paused.
-            let started_ms = self.recovered_ms.max(now_ms - limit_ms);
-            self.lapses[last].end = if last == 0 { started_ms } else { now_ms + RECOVERY_MS };
+            self.lapses[last].end = now_ms + RECOVERY_MS;
         }
     }
 
