@@ -347,7 +347,8 @@ impl BootRepair {
             self.urls.extend(members.iter().flat_map(|member| member.peer_urls.clone()));
         }
         self.urls.retain(|url| !self.search.applicant.peer_urls.contains(url));
-        self.meets_restore = self.search.founds.is_some_and(|id| heard.iter().any(|(_, it)| awaits_quorum(id, it)));
+        let is_restored = |it: &Heard| matches!(it, &Heard::Cluster { cluster_id: id, .. } if awaits_quorum(id, it));
+        self.meets_restore = heard.iter().any(|(_, it)| is_restored(it));
         let plan = self.search.hear(&heard);
         if plan != Plan::Found {
             self.disagreed_ms = age_ms;
