@@ -29,6 +29,9 @@
 //! 48  end of the segment before
 //! ```
 //!
+//! A later format must have a version below 256, and keep the checksum of the first sector. Otherwise this release may
+//! take its log for a damaged one.
+//!
 //! A record is a multiple of 8 bytes:
 //!
 //! ```text
