@@ -6,7 +6,7 @@ use super::{World, drawing, guard, transport, v2};
 use crate::check::Seen;
 use crate::choices::Point;
 use crate::disk::Loss;
-use crate::facts::BUG;
+use crate::facts::{BUG, Fact};
 use crate::knobs::BEAT_US;
 use crate::machine::Place;
 use crate::words::print_time;
@@ -229,6 +229,10 @@ pub(super) fn resume(site: &mut Site, id: u64) {
         return site.at_boot(until_us, id, 0, What::Resume);
     }
     for (boot, what) in site.deferred.remove(&id).unwrap_or_default() {
+        // A message that outlives its connection is late, also for a process that has started during the pause.
+        if boot == 0 && matches!(what, What::Arrive(..)) {
+            site.tell(id, Fact::Straggler { until_us: site.now_us });
+        }
         site.after(0, id, boot, what);
     }
 }
