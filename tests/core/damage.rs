@@ -3,13 +3,14 @@
 
 use std::sync::Arc;
 
+use lockstep_core::bit_flip::Corrector;
 use lockstep_core::member::apply::kv::KvError;
 use lockstep_core::member::apply::{range, txn};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::queue::{Goal, Place};
 use lockstep_core::member::watch::{self, Effect, Input, Watchers, What};
 use lockstep_core::mvcc::read::{RangeOptions, Read, Revision, Write};
-use lockstep_core::mvcc::{Backend, CompactProgress, Options, Store, transfer};
+use lockstep_core::mvcc::{Backend, CompactProgress, Options, Store, salvage, transfer};
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::compare::{CompareResult, CompareTarget};
 use lockstep_proto::etcdserverpb::range_request::SortTarget;
@@ -242,15 +243,13 @@ fn whatever_meets_damage_makes_it_known_until_it_ends() {
     assert_eq!(open.store.view().known_damage(), 0, "a compacted row is no damage");
 }
 
-/// redb returned to the commit before the damaged one, which had the consistent index, but only some of the rows.
-#[test]
-fn damage_right_after_a_defragmentation_never_opens_a_part_of_the_copy() {
+/// Calls `check` with the disks of stores that have 100 rows and the index 1, and have just been defragmented.
+fn after_defragmentations(check: impl Fn(u64, &MemDisk, &[u8])) {
     // With some of these sizes, the copy has several durable commits and is not compacted, like a large one.
     for sizes in 1..=4 {
         lockstep_core::tunable::draw(sizes);
-        let disk = MemDisk::new();
-        let open = |disk| Store::open(Arc::new(disk), "db", Options { copy_step_bytes: 4_096, ..Options::default() });
-        let (mut store, mut backend) = open(disk.clone()).expect("a store");
+        let (disk, options) = (MemDisk::new(), Options { copy_step_bytes: 4_096, ..Options::default() });
+        let (mut store, mut backend) = Store::open(Arc::new(disk.clone()), "db", options).expect("a store");
         (0..100u8).for_each(|key| _ = store.write().put(vec![key].into(), vec![key; 300].into(), 0));
         store.set_consistent_index(1, 1);
         store.publish(0);
@@ -258,13 +257,41 @@ fn damage_right_after_a_defragmentation_never_opens_a_part_of_the_copy() {
         store.committed(backend.commit(&batch).expect("a commit"));
         backend.defragment_begin().expect("a copy");
         while backend.defragment_step().expect("a step").is_none() {}
-        let file = disk.contents("db").expect("the file");
+        check(sizes, &disk, &disk.contents("db").expect("the file"));
+    }
+    lockstep_core::tunable::draw(0);
+}
+
+/// redb returned to the commit before the damaged one, which had the consistent index, but only some of the rows.
+#[test]
+fn damage_right_after_a_defragmentation_never_opens_a_part_of_the_copy() {
+    after_defragmentations(|sizes, disk, file| {
         for at in (4_096..file.len()).step_by(4_096).filter(|at| file[*at] != 0) {
             let damaged = disk.fork();
             damaged.flip_bit("db", at as u64 + 20, 0).expect("the file");
-            let opened = open(damaged).ok().map(|(mut store, _backend)| store.publish(0).rev());
+            let opened = Store::open(Arc::new(damaged), "db", Options::default());
+            let opened = opened.ok().map(|(mut store, _backend)| store.publish(0).rev());
             assert!(opened.is_none_or(|revision| revision == 101), "sizes {sizes}, offset {at}: {opened:?}");
         }
-    }
-    lockstep_core::tunable::draw(0);
+    });
+}
+
+/// A search found such a commit in the free pages. Salvage then skipped the log up to its index, and reported no loss.
+#[test]
+fn salvage_never_takes_a_part_of_the_copy_for_a_commit() {
+    after_defragmentations(|sizes, _, file| {
+        let is_list = |at: &usize| file[*at..].windows(15).take(4_096).any(|text| text == b"members_removed");
+        let lists = Vec::from_iter((4_096..file.len()).step_by(4_096).filter(is_list));
+        let mut whole = 0;
+        for kept in &lists {
+            let (mut file, disk) = (file.to_vec(), MemDisk::new());
+            lists.iter().filter(|at| *at != kept).for_each(|at| file[*at..][..4_096].fill(0));
+            disk.plant("db", &file).expect("a path");
+            for commit in salvage::commits(&disk, "db", &Corrector::with_budget(0)).expect("damage is no error") {
+                whole += usize::from(commit.index().is_some());
+                assert!(commit.index().is_none() || commit.row_count() == 100, "sizes {sizes}, list at {kept}");
+            }
+        }
+        assert!(whole > 0, "sizes {sizes}");
+    });
 }

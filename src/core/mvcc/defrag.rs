@@ -5,12 +5,15 @@
 //! begin      creates the empty file db.defrag
 //! step       copies the next entries as they are now: one bucket after the other, then the rows by revision
 //! commit     writes to the old file, and repeats changes of already copied entries in the copy
-//! last step  makes the copy durable, renames it to db, and syncs the directory
+//! last step  adds the consistent index, makes the copy durable, renames it to db, and syncs the directory
 //! ```
 //!
 //! Commits can come between steps, but the backend runs only one step or commit at a time. So no commit comes
 //! between the last copied entry and the rename, and the renamed copy has exactly the contents of the old file,
 //! including the consistent index. After a crash, the name `db` refers to either the old file or the complete copy.
+//!
+//! The commits of the steps remain in free pages of the new file, where a [salvage](super::salvage) may find them. They
+//! have no consistent index, so that none passes for a state of the store.
 //!
 //! Rows are packed anew, with new dictionaries. So the copy has no trace of values that were compacted before.
 //!
@@ -409,7 +412,10 @@ impl Copy {
             if !chunk.is_empty() {
                 let mut target = write_bucket(&txn, bucket)?;
                 for (key, value) in chunk {
-                    set(&mut target, &key, Some(&value), &mut self.live)?;
+                    let is_index = bucket == Bucket::Meta && key == META_CONSISTENT_INDEX;
+                    if !is_index || mutation!(DefragmentedIndexStale) {
+                        set(&mut target, &key, Some(&value), &mut self.live)?;
+                    }
                 }
             }
             if budget.is_left() {
@@ -433,6 +439,13 @@ impl Copy {
             self.values.append(&txn, rows.iter().map(|(key, value)| (*key, &**value)))?;
             is_done = budget.is_left();
         }
+        if is_done && !mutation!(DefragmentedIndexStale) {
+            let mut meta = txn.open_table(table(Bucket::Meta))?;
+            for key in [META_CONSISTENT_INDEX, META_TERM] {
+                let value = reader.entry(Bucket::Meta, key).map_err(Trouble::Ours)?;
+                set(&mut meta, key, value.as_deref(), &mut self.live)?;
+            }
+        }
         self.unsynced_bytes += bytes.saturating_sub(budget.bytes);
         let durability = match is_done || self.unsynced_bytes >= SYNC_BYTES.get() {
             true => {
@@ -444,8 +457,7 @@ impl Copy {
         txn.set_durability(durability)?;
         self.values.commit(txn)?;
         if is_done {
-            // redb returns to the commit before a damaged one. That must not be an incomplete copy, which has the
-            // consistent index already.
+            // redb returns to the commit before a damaged one. That must not be an incomplete copy.
             self.db.begin_write()?.commit()?;
         }
         Ok(is_done)
@@ -460,13 +472,6 @@ impl Copy {
             let mut target = write_bucket(&txn, bucket)?;
             for (key, value) in entries.iter().filter(|(key, _)| self.progress.is_past(bucket as usize, key)) {
                 set(&mut target, key, value.as_deref(), &mut self.live)?;
-            }
-        }
-        if !mutation!(DefragmentedIndexStale) {
-            let mut meta = txn.open_table(table(Bucket::Meta))?;
-            let index = [(META_CONSISTENT_INDEX, batch.consistent_index), (META_TERM, batch.term)];
-            for (key, value) in index.iter().filter(|(key, _)| self.progress.is_past(Bucket::Meta as usize, key)) {
-                set(&mut meta, key, Some(&value.to_be_bytes()), &mut self.live)?;
             }
         }
         let rows = Bucket::EVERY.len();

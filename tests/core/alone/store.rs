@@ -51,7 +51,7 @@ struct Transfer {
 impl Component for Store {
     const NAME: &str = "store";
     const FIXED_SEEDS: u64 = 120;
-    const REGRESSIONS: &[u64] = &[351_617_967, 736_406_336, 179_888_326_737];
+    const REGRESSIONS: &[u64] = &[351_617_967, 736_406_336, 179_888_326_737, 235_778_164_660];
     const MOST_STEPS: u64 = 40;
     const OPERATIONS: &[Operation<Store>] = &[
         ("write", 12, Store::write),

@@ -102,9 +102,9 @@ fn searched_commits(pages: &Rc<Pages>, path: &str) -> Result<Vec<Commit>, OpenEr
     let lists = search.lists_of_tables.iter().filter_map(|list| {
         let tables = Table::read(pages, *list);
         let (meta, rows) = (Table::read(pages, tables.tree(Bucket::Meta.name())?), tables.tree(ROWS)?);
-        // Commits of a compaction share their index, and so do those of a defragmentation, which adds rows in steps.
+        // Commits of a compaction share their index. Up to release 0.5, so do the steps of a defragmentation.
         let progress = (meta.index(), meta.compacted(), meta.entries.get(META_FINISHED_COMPACT).cloned(), rows.len);
-        // A store that is being loaded has no index yet.
+        // A store that is being loaded or defragmented has no index yet.
         (meta.index() != Some(0)).then_some((progress, *list, rows))
     });
     let newest = lists.max_by(|one, other| one.0.cmp(&other.0));
