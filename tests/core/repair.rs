@@ -284,15 +284,15 @@ fn a_member_asks_each_peer_for_a_store_while_one_may_help() {
 fn an_empty_member_must_join_a_restored_peer_even_after_hearing_the_former_cluster() {
     let applicant = Applicant { peer_urls: vec!["own".into()], ..Applicant::default() };
     let (flags, others) = (Flags { auto_repair: true, auto_rejoin: true }, vec![("a".into(), vec!["a".into()])]);
-    let mut patient =
-        boot_repair::Setup { flags, files: files(&MemDisk::new()), applicant, others }.empty(Some(7), None);
+    let setup = boot_repair::Setup { flags, files: files(&MemDisk::new()), applicant, others };
+    let mut patient = setup.empty(Some(Local { member_id: 2, cluster_id: 7 }), None);
     let mut hear = |client_urls: Vec<String>, history| {
         let own = Member { id: 2, peer_urls: vec!["own".into()], client_urls, ..Member::default() };
         patient.step(Instant(0), Input::Heard(vec![Heard::Cluster { cluster_id: 7, members: vec![own], history }]))
     };
     hear(vec!["published".into()], History::INHERITED);
     let action = hear(Vec::new(), History { origin: 9, ..History::default() });
-    assert!(matches!(action, Action::End(Ok(boot_repair::Outcome::Enter { must_join: true, .. }))), "{action:?}");
+    assert!(matches!(action, Action::End(Ok(boot_repair::Outcome::Enter { is_initial: false, .. }))), "{action:?}");
 }
 
 /// A failed log refuses all writes, so the member used to fetch stores for ever.

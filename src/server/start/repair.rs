@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use lockstep_core::member::archive::catalog;
 use lockstep_core::member::life_cycle::{LogEnd, Start, Step};
 use lockstep_core::member::membership::border::Claim;
+use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::repair::boot_repair::{Action, BootRepair, Delay, Input, Outcome, Setup, Symptom, Waiting};
 use lockstep_core::member::repair::files::Files;
 use lockstep_core::member::repair::helper::{Help, later};
@@ -111,24 +112,21 @@ impl Repairs<'_> {
             .map_err(|error| format!("error setting up initial cluster: {error}"))?;
         let (is_initial, asked) = (members.contains_key(&config.name) && !config.joins, config.clone());
         let initial = tokio::task::spawn_blocking(move || is_initial.then(|| asked.bootstrap()).transpose());
-        let initial = initial.await.map_err(|error| error.to_string())??.map(|it| (it.local_id, it.cluster_id));
-        let repair = self.setup(&config.initial_cluster).empty(initial.map(|(_, cluster_id)| cluster_id), owner);
+        let initial = initial.await.map_err(|error| error.to_string())??;
+        let initial = initial.map(|it| Local { member_id: it.local_id, cluster_id: it.cluster_id });
+        let repair = self.setup(&config.initial_cluster).empty(initial, owner);
         let listener = PreBootListener::shared(repair.presence(), self.tickets.clone());
-        let place =
-            self.present(&listener, self.drive(repair, &listener, "the data directory is empty", false)).await?;
-        let joins =
-            |(place, must_join): &(Admission, bool)| *must_join || Some((place.member_id, place.cluster_id)) != initial;
-        Ok(place.filter(joins).map(|(place, _)| place))
+        self.present(&listener, self.drive(repair, &listener, "the data directory is empty", false)).await
     }
 
-    /// Returns the place that an empty member has got, and whether it must join even as an initial member.
+    /// Returns the place at which an empty member joins.
     async fn drive(
         &self,
         mut repair: BootRepair,
         listener: &Mutex<PreBootListener>,
         cause: &str,
         is_log_missing: bool,
-    ) -> Result<Option<(Admission, bool)>, String> {
+    ) -> Result<Option<Admission>, String> {
         let (claim, urls) = (Claim::of_files(&self.files), strings(&self.config.initial_advertise_peer_urls));
         // Empty members wait for each caller that tells its URLs, because it may have data.
         let peer_urls = if repair.kind() == Obstacle::Empty && self.files.peers().is_none() { &[][..] } else { &urls };
@@ -239,7 +237,7 @@ impl Repairs<'_> {
         tokio::time::sleep(pause).await;
     }
 
-    async fn finish(&self, outcome: Outcome) -> Result<Option<(Admission, bool)>, String> {
+    async fn finish(&self, outcome: Outcome) -> Result<Option<Admission>, String> {
         match outcome {
             Outcome::Fetched { url, index } => {
                 self.telemetry.repaired(Repair::Store, &format!("fetched the store of entry {index} from {url}"));
@@ -250,11 +248,11 @@ impl Repairs<'_> {
                 self.blocking(|files| files.discard(), "deleting the damaged files").await?;
             }
             Outcome::Bootstrap | Outcome::Postponed => {}
-            Outcome::Enter { place, is_replaced, must_join } => {
+            Outcome::Enter { place, is_replaced, is_initial } => {
                 if is_replaced {
                     self.telemetry.repaired(Repair::Member, &format!("rejoined as member {:x}", place.member_id));
                 }
-                return Ok(Some((place, must_join)));
+                return Ok((!is_initial).then_some(place));
             }
         }
         Ok(None)

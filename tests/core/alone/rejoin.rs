@@ -228,7 +228,7 @@ impl Rejoin {
         let options = lockstep_sim::member::Setup::default().boot_config(1).wal;
         let patient = match self.life {
             Life::Damaged => setup.damaged(Part::Log, Symptom::BootFails, options).expect("the flags cover it"),
-            _ => setup.empty(Some(CLUSTER), None),
+            _ => setup.empty(Some(Local { member_id: self.machine, cluster_id: CLUSTER }), None),
         };
         Process { patient, input: Input::Due, asked: Vec::new(), has_hope: false, has_heard_role: false }
     }
@@ -375,7 +375,7 @@ impl Rejoin {
 fn survey(random: &mut Random) {
     let (mut setup, is_called) = (setup(3, empty_files(), 1), random.permille(200));
     setup.others.truncate(if is_called { 0 } else { random.below(3) as usize });
-    let (mut patient, mut now) = (setup.empty(Some(CLUSTER), None), Instant(5_000));
+    let (mut patient, mut now) = (setup.empty(Some(Local { member_id: 3, cluster_id: CLUSTER }), None), Instant(5_000));
     is_called.then(|| patient.called_by(CLUSTER, &url(1)));
     let lists = loop {
         match patient.step(now, Input::Due) {
@@ -422,7 +422,7 @@ fn survey(random: &mut Random) {
             assert!(matches!(action, Action::Apply { .. }), "{kinds:?}: {action:?}");
         }
         action => assert!(
-            matches!(action, Action::End(Ok(Outcome::Enter { is_replaced: false, .. }))),
+            matches!(action, Action::End(Ok(Outcome::Enter { is_replaced: false, is_initial: true, .. }))),
             "{kinds:?}: {action:?}"
         ),
     }

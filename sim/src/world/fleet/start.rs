@@ -176,8 +176,8 @@ impl Fleet {
         let host = &self.hosts[&at];
         sometimes!(!host.joins && self.witness(at).is_some(), "judged: fleet's empty member is beside data");
         if self.flags().auto_rejoin {
-            let founds = (!host.joins).then(|| initial(at, &host.named).0.cluster_id);
-            let patient = self.patient_setup(at).empty(founds, owner);
+            let initial = (!host.joins).then(|| initial(at, &host.named).0);
+            let patient = self.patient_setup(at).empty(initial, owner);
             self.wait(at, patient, start);
             return Ok(());
         }
@@ -207,14 +207,10 @@ impl Fleet {
     fn finish(&mut self, at: u64, outcome: Outcome, helper: &Past) -> Result<(), String> {
         let host = &self.hosts[&at];
         match outcome {
-            Outcome::Bootstrap => self.bootstrap(at),
+            Outcome::Bootstrap | Outcome::Enter { is_initial: true, .. } => self.bootstrap(at),
             Outcome::Postponed => self.try_start(at),
-            Outcome::Enter { place: Admission { member_id, cluster_id, members }, must_join, .. } => {
-                let (first, _) = initial(at, &host.named);
-                match !host.joins && !must_join && (member_id, cluster_id) == (first.member_id, first.cluster_id) {
-                    true => self.bootstrap(at),
-                    false => self.join(at, Entry::Joins(Local { member_id, cluster_id }, members)),
-                }
+            Outcome::Enter { place: Admission { member_id, cluster_id, members }, .. } => {
+                self.join(at, Entry::Joins(Local { member_id, cluster_id }, members))
             }
             Outcome::Fetched { url, .. } => {
                 self.say(at, format_args!("has fetched the store of {url}"));

@@ -86,8 +86,8 @@ impl World {
         if id > self.site.knobs.members && !self.site.was_wiped(id) {
             return true;
         }
-        let founds = (id <= self.site.knobs.members).then(|| self.site.local(id).cluster_id);
-        let patient = self.setup(id).empty(founds, None);
+        let initial = (id <= self.site.knobs.members).then(|| self.site.local(id));
+        let patient = self.setup(id).empty(initial, None);
         self.admit_patient(id, patient);
         false
     }

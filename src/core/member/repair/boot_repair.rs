@@ -60,6 +60,8 @@ pub struct BootRepair {
     setup: Setup,
     goal: Goal,
     search: Search,
+    /// The IDs that the flags yield, if they make this an initial member.
+    initial: Option<Local>,
     urls: BTreeSet<String>,
     round: Option<Round>,
     began: Option<Instant>,
@@ -128,9 +130,8 @@ pub enum Outcome {
     Enter {
         place: Admission,
         is_replaced: bool,
-        /// A restored peer waits for this member. Even an initial member then joins, whether that peer still answers
-        /// or not.
-        must_join: bool,
+        /// The flags describe this place, so the member starts as an initial one. Otherwise it joins.
+        is_initial: bool,
     },
 }
 
@@ -181,12 +182,13 @@ impl Setup {
         Ok(self.begin(goal, None, None))
     }
 
-    /// `--auto-rejoin`, for a member without entries. The arguments are those of [`Search::new`].
-    pub fn empty(&self, founds: Option<u64>, owner: Option<u64>) -> BootRepair {
-        self.begin(Goal::Join { others: self.others.clone() }, founds, owner)
+    /// `--auto-rejoin`, for a member without entries. `initial` has the IDs that the flags yield for an initial member.
+    /// `owner` is the member whose empty log is in the directory.
+    pub fn empty(&self, initial: Option<Local>, owner: Option<u64>) -> BootRepair {
+        self.begin(Goal::Join { others: self.others.clone() }, initial, owner)
     }
 
-    fn begin(&self, goal: Goal, founds: Option<u64>, owner: Option<u64>) -> BootRepair {
+    fn begin(&self, goal: Goal, initial: Option<Local>, owner: Option<u64>) -> BootRepair {
         let (noted, has_files) = (self.files.peers(), !matches!(goal, Goal::Join { .. }));
         let (lost_id, cluster_id) = noted.as_ref().map_or((0, 0), |noted| (noted.member_id, noted.cluster_id));
         let mut applicant = Applicant { has_files, lost_id, cluster_id, ..self.applicant.clone() };
@@ -194,12 +196,13 @@ impl Setup {
             (applicant.history, applicant.is_sound) = (self.files.history(), is_sound);
             applicant.files_bytes = self.files.size_bytes();
         }
-        let search = Search::new(applicant, noted.as_ref(), founds, owner);
+        let search = Search::new(applicant, noted.as_ref(), initial.map(|initial| initial.cluster_id), owner);
         let (setup, urls, round, began) = (self.clone(), self.urls(), None, None);
         BootRepair {
             setup,
             goal,
             search,
+            initial,
             urls,
             round,
             began,
@@ -461,7 +464,10 @@ impl BootRepair {
     }
 
     fn enter(&self, place: Admission) -> Action {
-        Action::End(Ok(Outcome::Enter { place, is_replaced: self.search.is_replaced, must_join: self.meets_restore }))
+        // Beside a restored peer, even an initial member joins, whether that peer still answers or not.
+        let local = Local { member_id: place.member_id, cluster_id: place.cluster_id };
+        let is_initial = self.initial == Some(local) && !self.meets_restore;
+        Action::End(Ok(Outcome::Enter { place, is_replaced: self.search.is_replaced, is_initial }))
     }
 
     fn give_up(&mut self, why: String) -> Action {

@@ -3,7 +3,7 @@
 use crate::member::membership::{Member, ids};
 
 /// The ids with which this member has booted, or is about to boot.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Local {
     pub member_id: u64,
     pub cluster_id: u64,
