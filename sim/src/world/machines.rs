@@ -50,7 +50,8 @@ impl World {
                 let until_us = machine.paused_until_us;
                 self.site.at(until_us, Class::World, Happening { member: id, boot: 0, what: What::Resume });
             }
-            self.site.deferred.entry(id).or_default().push((boot, what));
+            let paused = self.site.boot_of(id);
+            self.site.deferred.entry(id).or_default().push((paused, boot, what));
             return Ok(());
         }
         let events = match what {

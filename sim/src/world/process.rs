@@ -228,9 +228,9 @@ pub(super) fn resume(site: &mut Site, id: u64) {
     if until_us > site.now_us && site.deferred.contains_key(&id) {
         return site.at_boot(until_us, id, 0, What::Resume);
     }
-    for (boot, what) in site.deferred.remove(&id).unwrap_or_default() {
-        // A message that outlives its connection is late, also for a process that has started during the pause.
-        if boot == 0 && matches!(what, What::Arrive(..)) {
+    for (paused, boot, what) in site.deferred.remove(&id).unwrap_or_default() {
+        // A message that outlives its connection is late for a process that has started during the pause.
+        if boot == 0 && paused != site.boot_of(id) && matches!(what, What::Arrive(..)) {
             site.tell(id, Fact::Straggler { until_us: site.now_us });
         }
         site.after(0, id, boot, what);
