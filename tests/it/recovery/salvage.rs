@@ -267,7 +267,12 @@ fn a_store_without_its_header_or_an_upper_page_is_searched() {
     });
     let url = member.cluster.members[0].peer_url();
     let flags = format!("--allow-auth-off --name m0 --initial-advertise-peer-urls {url}");
-    for (files, flags) in [(files.with_store(|store| store[..4096].fill(0)), ""), (no_list, &flags)] {
+    let no_header = files.with_store(|store| store[..4096].fill(0));
+    let only_leaves = no_list.clone().with_store(|store| {
+        store.chunks_exact_mut(4096).filter(|page| page[..2] == [2, 0]).for_each(|page| page.fill(0));
+    });
+    let nor_value = only_leaves.clone().in_store(&member.value("b-large"), BYTE);
+    for (files, flags) in [(no_header, ""), (no_list, &flags), (only_leaves, &flags), (nor_value, &flags)] {
         let (report, kvs) = member.salvage(&files, flags);
         assert!(kvs == member.kvs && report["decided"]["searched_store"] == true, "{report}");
     }

@@ -5,6 +5,7 @@
 
 mod live;
 mod search;
+mod searched;
 mod tree;
 
 use std::cell::OnceCell;
@@ -41,6 +42,8 @@ pub struct Commit {
     pub is_searched: bool,
     pages: Rc<Pages>,
     rows: Tree,
+    /// The holes before and behind `rows`, if that tree may be only a part. They include the holes at its ends.
+    sides: [Option<Hole<Revision>>; 2],
     dictionaries: BTreeMap<u32, DDict<'static>>,
     buckets: BTreeMap<Bucket, Table>,
     /// Apart from that of `pages`, so that each walk of a tree finds the same holes.
@@ -92,46 +95,7 @@ pub fn commits(disk: &dyn Disk, path: &str, corrector: &Corrector) -> Result<Vec
     for tables in pages.commits(path)? {
         commits.extend(Commit::read(&pages, tables, path)?);
     }
-    if commits.is_empty() { searched_commits(&pages, path) } else { Ok(commits) }
-}
-
-/// The newest commit whose list of tables is somewhere in the file, after a tree of newer rows if there is one.
-fn searched_commits(pages: &Rc<Pages>, path: &str) -> Result<Vec<Commit>, OpenError> {
-    let search = pages.search();
-    pages.corrects.set(false);
-    let lists = search.lists_of_tables.iter().filter_map(|list| {
-        let tables = Table::read(pages, *list);
-        let (meta, rows) = (Table::read(pages, tables.tree(Bucket::Meta.name())?), tables.tree(ROWS)?);
-        // Commits of a compaction share their index. Up to release 0.5, so do the steps of a defragmentation.
-        let progress = (meta.index(), meta.compacted(), meta.entries.get(META_FINISHED_COMPACT).cloned(), rows.len);
-        // A store that is being loaded or defragmented has no index yet.
-        (meta.index() != Some(0)).then_some((progress, *list, rows))
-    });
-    let newest = lists.max_by(|one, other| one.0.cmp(&other.0));
-    let listed = newest.as_ref().and_then(|(_, _, rows)| pages.last_key(*rows));
-    let branches = search.branches_of_rows.iter().filter_map(|rows| Some((pages.last_key(*rows)?, *rows)));
-    let unlisted = branches.max_by(|one, other| one.0.cmp(&other.0));
-    pages.corrects.set(true);
-
-    let mut commits = Vec::new();
-    if let Some(((last, _), rows)) = unlisted
-        && listed.is_none_or(|(listed, _)| listed < last)
-    {
-        let lost = |bucket| (bucket, Table { holes: vec![Hole::default()], ..Table::default() });
-        let (pages, buckets) = (pages.clone(), Bucket::EVERY.map(lost).into());
-        commits.push(Commit {
-            is_searched: true,
-            pages,
-            rows,
-            dictionaries: BTreeMap::new(),
-            buckets,
-            loose: OnceCell::new(),
-        });
-    }
-    if let Some((_, list, _)) = newest {
-        commits.extend(Commit::read(pages, list, path)?.map(|commit| Commit { is_searched: true, ..commit }));
-    }
-    Ok(commits)
+    if commits.is_empty() { searched::commits(&pages, path) } else { Ok(commits) }
 }
 
 /// The hash of a row, as a stub has it.
@@ -163,15 +127,23 @@ impl Commit {
     pub fn for_each_row<E>(&self, mut f: impl FnMut(Found<'_>) -> Result<(), E>) -> Result<(), E> {
         let mut context = DCtx::create();
         let bound = |key: Option<Vec<u8>>| parse_row_key(&key?);
+        let [before, behind] = self.sides;
+        before.into_iter().try_for_each(|hole| f(Found::Hole(hole)))?;
         self.pages.walk(self.rows, &mut |item: Item<'_>| match item {
             Item::Pair(key, stored) => match parse_row_key(key) {
+                // A page may have become readable since the sides were chosen.
+                Some(revision) if self.sides.iter().flatten().any(|side| side.contains(&revision)) => Ok(()),
                 Some(revision) => self.with_row(revision, stored, &mut context, &mut f),
                 None => f(Found::Hole(Hole::default())),
             },
             Item::Hole(Hole { after, up_to, depth }) => {
-                f(Found::Hole(Hole { after: bound(after), up_to: bound(up_to), depth }))
+                let hole = Hole { after: bound(after), up_to: bound(up_to), depth };
+                let is_at_side = before.is_some_and(|side| hole.up_to.is_some() && hole.up_to <= side.up_to)
+                    || behind.is_some_and(|side| hole.after >= side.after);
+                if is_at_side { Ok(()) } else { f(Found::Hole(hole)) }
             }
-        })
+        })?;
+        behind.into_iter().try_for_each(|hole| f(Found::Hole(hole)))
     }
 
     /// If the hole is a lost branch, calls `f` in order with the rows in it that any leaf of the file has. The branch
@@ -183,6 +155,7 @@ impl Commit {
     ) -> Result<(), E> {
         let leaves = || &self.loose.get_or_init(|| Search::of(&self.pages)).leaves_of_rows;
         let is_branch = match self.pages.last_key(self.rows) {
+            _ if self.sides.contains(&Some(hole)) => true,
             Some((_, depth_of_leaves)) => (1..depth_of_leaves).contains(&hole.depth),
             None => hole.depth == 1 && leaves().iter().all(|leaf| leaf.rows < self.rows.len),
         };
@@ -240,12 +213,10 @@ impl Commit {
         // Damage to a list that a search has found must not make a table look empty.
         let is_whole = tables.holes.is_empty() && Bucket::ALL.iter().all(|it| tables.tree(it.name()).is_some());
         let Some(rows) = tables.tree(ROWS).filter(|_| is_whole) else { return Ok(None) };
-        let dictionaries = table("lockstepDictionaries").entries.into_iter().filter_map(|(number, bytes)| {
-            Some((u32::from_le_bytes(number.try_into().ok()?), DDict::try_create(&bytes)?))
-        });
         let buckets = Bucket::EVERY.into_iter().map(|bucket| (bucket, table(bucket.name()))).collect();
-        let (pages, dictionaries) = (pages.clone(), dictionaries.collect());
-        Ok(Some(Commit { is_searched: false, pages, rows, dictionaries, buckets, loose: OnceCell::new() }))
+        let (pages, dictionaries) = (pages.clone(), table("lockstepDictionaries").dictionaries().collect());
+        let (sides, loose) = ([None; 2], OnceCell::new());
+        Ok(Some(Commit { is_searched: false, pages, rows, sides, dictionaries, buckets, loose }))
     }
 
     fn unpack(&self, stub: &Stub<'_>, context: &mut DCtx<'_>) -> Option<Vec<u8>> {
@@ -280,6 +251,13 @@ impl Table {
     /// For the list of tables.
     fn tree(&self, name: &str) -> Option<Tree> {
         Tree::of_table(self.entries.get(name.as_bytes())?)
+    }
+
+    /// For the table of dictionaries.
+    fn dictionaries(self) -> impl Iterator<Item = (u32, DDict<'static>)> {
+        self.entries.into_iter().filter_map(|(number, bytes)| {
+            Some((u32::from_le_bytes(number.try_into().ok()?), DDict::try_create(&bytes)?))
+        })
     }
 
     /// For the bucket `meta`.

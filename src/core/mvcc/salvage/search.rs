@@ -14,6 +14,8 @@ use crate::mvcc::row::{ROW_KEY_LEN, parse_row_key};
 
 /// Those of the buckets, the dictionaries and the rows.
 const KEY_WIDTHS: [Option<usize>; 3] = [None, Some(4), Some(ROW_KEY_LEN)];
+/// A zstd dictionary begins with these bytes.
+const DICTIONARY_MAGIC: [u8; 4] = 0xEC30_A437_u32.to_le_bytes();
 /// Bounds the work for a block that only looks like the beginning of a page.
 const MOST_PAGE_BYTES: usize = 4 << 20;
 
@@ -23,6 +25,7 @@ pub(super) struct Search {
     /// Where the used part of each page is in the file, by its checksum.
     pub places: BTreeMap<u128, Range<u64>>,
     pub lists_of_tables: Vec<Tree>,
+    pub leaves_of_dictionaries: Vec<Tree>,
     pub branches_of_rows: Vec<Tree>,
     /// In the order of their first revisions.
     pub leaves_of_rows: Vec<Leaf>,
@@ -63,6 +66,9 @@ impl Search {
             Some(pairs) if key_width == Some(ROW_KEY_LEN) && pairs.is_sorted_by(|one, next| one.0 < next.0) => {
                 let (first, last) = (parse_row_key(pairs.first()?.0)?, parse_row_key(pairs.last()?.0)?);
                 self.leaves_of_rows.push(Leaf { first, last, rows: pairs.len() as u64, place: at..at + len as u64 });
+            }
+            Some(pairs) if key_width == Some(4) && pairs.iter().all(|(_, it)| it.starts_with(&DICTIONARY_MAGIC)) => {
+                self.leaves_of_dictionaries.push(tree);
             }
             None if key_width == Some(ROW_KEY_LEN) && node.key(0).and_then(parse_row_key).is_some() => {
                 self.branches_of_rows.push(tree);

@@ -41,7 +41,8 @@ pub(super) fn merge(survey: &Survey, exact: State, log: &Log, work: &mut Work<'_
     let view = exact.replay.applier.view();
     let floor = if view.consistent_index() == 0 { 0 } else { view.rev() };
     older_rows(survey, &view, &mut rows, work)?;
-    let values = values_in_log(&survey.heads[survey.heads.partition_point(|head| head.revision.main <= floor)..], log)?;
+    let heads = survey.heads.iter().chain(&survey.loose_heads).filter(|head| head.revision.main > floor);
+    let values = values_in_log(&Vec::from_iter(heads), log)?;
     let is_log_used = !values.is_empty();
     later_rows(survey, floor, values, &mut rows, work)?;
     rows.flush()?;
@@ -133,7 +134,7 @@ fn later_rows(
 }
 
 /// Completes rows with the values of puts in the log. The hash in a stub tells which put it was.
-fn values_in_log(heads: &[Head], log: &Log) -> Result<BTreeMap<Revision, Bytes>, Error> {
+fn values_in_log(heads: &[&Head], log: &Log) -> Result<BTreeMap<Revision, Bytes>, Error> {
     let mut by_key: BTreeMap<Bytes, Vec<&Head>> = BTreeMap::new();
     for head in heads {
         by_key.entry(head.kv.key.clone()).or_default().push(head);

@@ -18,6 +18,8 @@ pub(super) struct Survey {
     pub holes: Vec<Hole<Revision>>,
     /// The highest revision of the unverified rows in the holes, or 0.
     pub last_loose: i64,
+    /// Those of these rows whose value is unreadable.
+    pub loose_heads: Vec<Head>,
 }
 
 impl Survey {
@@ -40,14 +42,17 @@ impl Survey {
                 }
                 work.at("reading the store", hashes.len() as u64, commit.row_count())
             })?;
-            let mut last_loose = 0;
+            let (mut last_loose, mut loose_heads) = (0, Vec::new());
             for hole in &holes {
-                commit.for_each_loose_row(*hole, |revision, _| {
+                commit.for_each_loose_row(*hole, |revision, found| {
                     last_loose = revision.main;
+                    if let Found::Head(head) = found {
+                        loose_heads.push(head);
+                    }
                     super::interrupted()
                 })?;
             }
-            surveys.push(Survey { commit, hashes, heads, holes, last_loose });
+            surveys.push(Survey { commit, hashes, heads, holes, last_loose, loose_heads });
         }
         Ok(surveys)
     }

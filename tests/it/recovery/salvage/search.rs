@@ -1,8 +1,9 @@
-//! Reading a store that has lost the beginning of its file.
+//! Reading a store that has lost the beginning of its file, its end, or its upper pages.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use lockstep_core::bit_flip::Corrector;
 use lockstep_core::mvcc::read::{Revision, Write};
 use lockstep_core::mvcc::salvage::{self, Found};
@@ -12,7 +13,14 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
+use crate::util::search::positions;
 use crate::util::soak;
+
+/// Values have much in common, so that a dictionary pays.
+fn value(index: u64, nth: usize, bytes: usize) -> Vec<u8> {
+    let common = (0_u32..).flat_map(|word| crc32fast::hash(&word.to_le_bytes()).to_le_bytes());
+    format!("{index} {nth}").bytes().chain(common).take(bytes).collect()
+}
 
 /// The file of a store after commits of so many puts of such a size, and its rows.
 fn written(commits: &[(usize, usize)], packs: bool, defragments: bool) -> (Vec<u8>, Vec<Row>) {
@@ -22,7 +30,7 @@ fn written(commits: &[(usize, usize)], packs: bool, defragments: bool) -> (Vec<u
     store.set_packing(packs);
     for (index, &(puts, bytes)) in (1..).zip(commits) {
         for nth in 0..puts {
-            store.write().put(format!("key{nth}").into(), vec![index as u8; bytes].into(), 0);
+            store.write().put(format!("key{nth}").into(), Bytes::from(value(index, nth, bytes)), 0);
         }
         store.set_consistent_index(index, 1);
         let batch = store.seal().expect("there are changes");
@@ -58,6 +66,61 @@ fn salvaged(file: &[u8]) -> Vec<(Option<u64>, Vec<Row>)> {
         (commit.index(), rows)
     };
     commits.iter().map(read).collect()
+}
+
+/// The rows of the first commit, with the unverified ones. Each of `all` up to the last of them that is not verified
+/// must be in a hole.
+fn with_loose_rows(file: &[u8], all: &[Row]) -> Vec<Row> {
+    let disk = MemDisk::new();
+    disk.plant("db", file).expect("a path");
+    let commits = salvage::commits(&disk, "db", &Corrector::with_budget(0)).expect("damage is no error");
+    let (mut rows, mut holes) = (Vec::new(), Vec::new());
+    let mut take = |found: Found<'_>| {
+        if let Found::Row(revision, row) = found {
+            rows.push(Row { revision, value: row.to_vec().into() });
+        }
+        Ok::<(), Infallible>(())
+    };
+    let Ok(()) = commits[0].for_each_row(|found| {
+        let Found::Hole(hole) = found else { return take(found) };
+        holes.push(hole);
+        commits[0].for_each_loose_row(hole, |_, found| take(found))
+    });
+    assert!(rows.is_sorted_by(|one, next| one.revision < next.revision));
+    for Row { revision, .. } in all.iter().take_while(|row| Some(row.revision) < rows.last().map(|last| last.revision))
+    {
+        let is_found = rows.binary_search_by_key(revision, |row| row.revision).is_ok();
+        assert!(is_found || holes.iter().any(|hole| hole.contains(revision)), "{revision:?} is in no hole");
+    }
+    rows
+}
+
+/// Only the rows below the last branch were used. The others were not called lost, so even a backup's were dropped.
+#[test]
+fn without_a_list_of_tables_all_leaves_and_dictionaries_are_used() {
+    let (mut file, rows) = written(&[(400, 3_000), (9_000, 100), (50, 3_000)], true, false);
+    assert!(!positions(&file, &[0x37, 0xa4, 0x30, 0xec]).is_empty(), "a dictionary");
+    positions(&file, b"members_removed").into_iter().for_each(|at| file[at / 4_096 * 4_096..][..4_096].fill(0));
+    let is_branch = |at: &usize| file[*at..][..2] == [2, 0] && file[at + 3] == 0;
+    let branches = Vec::from_iter((4_096..file.len() - 4_095).step_by(4_096).filter(is_branch));
+    assert!(branches.len() > 3, "three levels");
+    for kept in branches.iter().map(Some).chain([None]) {
+        let mut file = file.clone();
+        branches.iter().filter(|at| Some(*at) != kept).for_each(|at| file[*at..][..4_096].fill(0));
+        assert!(with_loose_rows(&file, &rows) == rows, "with the branch at {kept:?}");
+    }
+}
+
+#[test]
+fn a_truncated_store_keeps_the_rows_before_the_cut() {
+    let (file, rows) = written(&[(20_000, 100)], false, true);
+    let used = positions(&file, b"key19999")[0];
+    for percent in [5, 50, 90] {
+        let cut = &file[..used * percent / 100 / 4_096 * 4_096];
+        let is_left = |row: &&Row| row.revision.main % 100 == 0 && !positions(cut, &row.value).is_empty();
+        let (found, left) = (with_loose_rows(cut, &rows), Vec::from_iter(rows.iter().filter(is_left)));
+        assert!(!left.is_empty() && left.iter().all(|row| found.contains(row)), "{percent} %: {} rows", found.len());
+    }
 }
 
 #[test]
