@@ -104,6 +104,11 @@ fn without_a_list_of_tables_all_leaves_and_dictionaries_are_used() {
     let is_branch = |at: &usize| file[*at..][..2] == [2, 0] && file[at + 3] == 0;
     let branches = Vec::from_iter((4_096..file.len() - 4_095).step_by(4_096).filter(is_branch));
     assert!(branches.len() > 3, "three levels");
+    for moved in &branches {
+        let mut file = file[..file.len() / 4_096 * 4_096].to_vec();
+        file.extend_from_within(*moved..moved + 4_096);
+        assert!(salvaged(&file)[0] == (None, rows.clone()), "the root wins, also before the branch at {moved}");
+    }
     for kept in branches.iter().map(Some).chain([None]) {
         let mut file = file.clone();
         branches.iter().filter(|at| Some(*at) != kept).for_each(|at| file[*at..][..4_096].fill(0));
@@ -121,6 +126,20 @@ fn a_truncated_store_keeps_the_rows_before_the_cut() {
         let (found, left) = (with_loose_rows(cut, &rows), Vec::from_iter(rows.iter().filter(is_left)));
         assert!(!left.is_empty() && left.iter().all(|row| found.contains(row)), "{percent} %: {} rows", found.len());
     }
+}
+
+/// The earlier commit may have the same index and rows, but redb has reused its pages.
+#[test]
+fn of_equal_lists_of_tables_the_most_readable_one_is_used() {
+    let (mut file, rows) = written(&[(900, 100)], false, false);
+    let lists = positions(&file, b"members_removed").into_iter().map(|at| file[at / 4_096 * 4_096..][..4_096].to_vec());
+    let mut lists = lists.filter_map(|list| Some((*positions(&list, &900_u64.to_le_bytes()).last()?, list)));
+    // The checksum of a table's root is just before its length.
+    let (length_at, mut stale) = lists.next().expect("a list with all rows");
+    stale[length_at - 1] ^= 1;
+    file.extend(stale);
+    file[..4_096].fill(0);
+    assert!(salvaged(&file)[0] == (Some(1), rows));
 }
 
 #[test]
