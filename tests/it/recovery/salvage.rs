@@ -88,6 +88,13 @@ impl Files {
         })
     }
 
+    /// Erases the lists of tables of all commits.
+    fn without_lists(self) -> Files {
+        self.with_store(|store| {
+            positions(store, b"members_removed").into_iter().for_each(|at| store[at / 4096 * 4096..][..4096].fill(0));
+        })
+    }
+
     /// Damages the layout, and both of redb's commit slots.
     fn in_header(self, mask: u8) -> Files {
         self.with_store(|store| [30, 600, 730].into_iter().for_each(|at: usize| store[at] ^= mask))
@@ -217,6 +224,10 @@ impl Stopped {
     }
 }
 
+fn values(kvs: &[KeyValue]) -> Vec<(&[u8], &[u8])> {
+    kvs.iter().map(|kv| (&kv.key[..], &kv.value[..])).collect()
+}
+
 fn archive_url(cluster: &Cluster) -> String {
     format!("file://{}/archive", cluster.dir().display())
 }
@@ -262,20 +273,34 @@ fn a_store_without_its_header_or_an_upper_page_is_searched() {
     let (report, kvs) = member.salvage(&files.clone().in_branches(BYTE), "");
     assert!(kvs == member.kvs && report["decided"]["unverified_rows"] == true, "{report}");
     assert_eq!(report["doubtful"]["up_to_revision"], member.revision);
-    let no_list = files.clone().with_store(|store| {
-        positions(store, b"members_removed").into_iter().for_each(|at| store[at / 4096 * 4096..][..4096].fill(0));
-    });
+    let no_list = files.clone().without_lists();
     let url = member.cluster.members[0].peer_url();
     let flags = format!("--allow-auth-off --name m0 --initial-advertise-peer-urls {url}");
     let no_header = files.with_store(|store| store[..4096].fill(0));
-    let only_leaves = no_list.clone().with_store(|store| {
-        store.chunks_exact_mut(4096).filter(|page| page[..2] == [2, 0]).for_each(|page| page.fill(0));
-    });
-    let nor_value = only_leaves.clone().in_store(&member.value("b-large"), BYTE);
-    for (files, flags) in [(no_header, ""), (no_list, &flags), (only_leaves, &flags), (nor_value, &flags)] {
+    for (files, flags) in [(no_header, ""), (no_list.clone(), &flags)] {
         let (report, kvs) = member.salvage(&files, flags);
         assert!(kvs == member.kvs && report["decided"]["searched_store"] == true, "{report}");
     }
+    // Only leaves are left. The log has the one value that is lost, too.
+    let leaves = no_list.in_store(&member.value("b-large"), BYTE).with_store(|store| {
+        store.chunks_exact_mut(4096).filter(|page| page[..2] == [2, 0]).for_each(|branch| branch.fill(0));
+    });
+    member.refuses(&leaves, &flags, "give a --bump-revision");
+    let (report, kvs) = member.salvage(&leaves, &format!("{flags} --bump-revision 1000"));
+    assert!(values(&kvs) == values(&member.kvs) && report["lost"]["replaced_values"] == json!([]), "{report}");
+}
+
+#[test]
+fn the_log_continues_a_store_that_has_lost_its_position() {
+    let mut member = Stopped::new(false);
+    let url = member.cluster.members[0].peer_url();
+    let flags = format!("--allow-auth-off --name m0 --initial-advertise-peer-urls {url}");
+    let files = member.with_old_store().released().without_lists();
+    let (report, kvs) = member.salvage(&files, &flags);
+    assert!(kvs == member.kvs && report["doubtful"]["entries"]["last"].is_u64(), "{report}");
+    // Without the entry of the store's newest value, the whole log is applied.
+    let (report, kvs) = member.salvage(&files.in_log(&member.value("a-large"), BYTE), &flags);
+    assert!(values(&kvs) == values(&member.kvs), "{report}");
 }
 
 #[test]

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::touched::Touch;
 use lockstep_core::member::auth::Change;
+use lockstep_core::mvcc::salvage::Head;
 use lockstep_core::wal::salvage::Log;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::etcdserverpb::compare::CompareTarget;
@@ -56,6 +57,25 @@ pub(super) fn over_gaps(state: &mut State, log: &Log, mut index: u64, work: &mut
         apply(state, entries)?;
         work.at("applying the log", index, log.last_index)?;
     }
+}
+
+/// The last entry after `index` that may have written this row, or else `index`.
+pub(super) fn last_writer(row: &Head, log: &Log, mut index: u64) -> Result<u64, Error> {
+    let mut next = index + 1;
+    while let entries @ [.., last] = &log.entries(next, CHUNK_BYTES)?[..] {
+        next = last.index() + 1;
+        for entry in entries {
+            touches(entry, |touch| {
+                if let Touch::Put(put) = touch
+                    && put.key == row.kv.key
+                    && (put.ignore_value && row.kv.version > 1 || row.row_with(&put.value).is_some())
+                {
+                    index = entry.index();
+                }
+            });
+        }
+    }
+    Ok(index)
 }
 
 /// Calls `f` with the operations of an entry, in both branches of a txn. Returns `false` if they are unknown.

@@ -245,15 +245,11 @@ fn rebuild(damaged: &Damaged, request: &Request<'_>, work: &mut Work<'_>) -> Res
     } else if exact_index == 0 && log.entries(1, 0)?.is_empty() {
         return Err(nothing_left(request));
     }
-    let index = match newer.map_or(Some(exact_index), |survey| survey.commit.index()) {
-        Some(index) => follow::over_gaps(&mut state, log, index, work)?,
-        None => {
-            let note = "Warning: the store's position in the log is lost, so the log is not applied to it. It has an \
-                        unknown part of the entries that count as lost.";
-            work.report.notes.push(note.to_owned());
-            exact_index
-        }
+    let position = match newer {
+        Some(survey) => position_of(survey, exact_index, &state, log, work)?,
+        None => exact_index,
     };
+    let index = follow::over_gaps(&mut state, log, position, work)?;
     let known = surveys.iter().filter_map(|survey| survey.commit.index()).fold(index, u64::max);
     let last = (!log.is_cut && log.last_index >= known).then_some(log.last_index);
     if last != Some(index) {
@@ -264,6 +260,23 @@ fn rebuild(damaged: &Damaged, request: &Request<'_>, work: &mut Work<'_>) -> Res
         work.report.damaged_tables = dropped_tables(surveys.first(), &state.replay.applier.view())?;
     }
     Ok(state)
+}
+
+/// The entry after which the log continues a merged commit. An entry that is applied twice could undo later ones, so
+/// a commit without an index gets the last entry that may have written its newest verified value. A loose row does not
+/// count, because most rows before it may be lost.
+fn position_of(survey: &Survey, exact_index: u64, state: &State, log: &Log, work: &mut Work<'_>) -> Result<u64, Error> {
+    if let Some(index) = survey.commit.index() {
+        return Ok(index);
+    }
+    let note = "Warning: the store's position in the log is lost, so the log is applied from the last verified value \
+                on. The store has an unknown part of the entries that count as lost.";
+    work.report.notes.push(note.to_owned());
+    let index = survey.last_put.as_ref().map_or(Ok(exact_index), |put| follow::last_writer(put, log, exact_index))?;
+    if index > exact_index {
+        work.report.lose_entries(exact_index + 1, Some(index), &state.replay.applier.view());
+    }
+    Ok(index)
 }
 
 /// The tables of a state that was built without the newest commit, except those that this commit confirms.
@@ -296,9 +309,10 @@ fn check_safety(report: &Report, damaged: &Damaged, request: &Request<'_>) -> Re
              accept that with --allow-auth-off",
         );
     }
-    // A bump is not an entry of the log, so a partial log can be behind by any number of revisions.
+    // A bump is not an entry of the log, so a partial log or loose rows can be behind by any number of revisions.
+    let is_loose = |source: &str| source == "store" && damaged.surveys.iter().all(Survey::has_only_loose_rows);
     let has_revision = has_all_entries
-        || report.sources.iter().any(|source| *source != "log")
+        || report.sources.iter().any(|source| *source != "log" && !is_loose(source))
         || damaged.surveys.iter().any(Survey::shows_revision);
     if !has_revision && request.bump_revision.is_none() {
         reasons.push(

@@ -4,8 +4,10 @@ use std::cmp::Reverse;
 
 use lockstep_core::mvcc::read::{Read, Revision};
 use lockstep_core::mvcc::salvage::{Commit, Found, Head, Hole, hash_of};
-use lockstep_core::mvcc::{Bucket, View};
+use lockstep_core::mvcc::{Bucket, View, is_tombstone};
 use lockstep_core::wal::salvage::Log;
+use lockstep_proto::mvccpb::KeyValue;
+use prost::Message;
 
 use super::{Error, Work};
 
@@ -20,6 +22,8 @@ pub(super) struct Survey {
     pub last_loose: i64,
     /// Those of these rows whose value is unreadable.
     pub loose_heads: Vec<Head>,
+    /// For a commit without an index: its newest verified row that is no tombstone.
+    pub last_put: Option<Head>,
 }
 
 impl Survey {
@@ -31,7 +35,11 @@ impl Survey {
                 break;
             }
             let (mut hashes, mut heads, mut holes) = (Vec::new(), Vec::new(), Vec::new());
+            let (lacks_index, mut last_put) = (commit.index().is_none(), None);
             commit.for_each_row(|found| {
+                if lacks_index && let Some(put) = put_of(&found) {
+                    last_put = Some(put);
+                }
                 match found {
                     Found::Row(revision, row) => hashes.push((revision, hash_of(row))),
                     Found::Head(head) => {
@@ -52,7 +60,7 @@ impl Survey {
                     super::interrupted()
                 })?;
             }
-            surveys.push(Survey { commit, hashes, heads, holes, last_loose, loose_heads });
+            surveys.push(Survey { commit, hashes, heads, holes, last_loose, loose_heads, last_put });
         }
         Ok(surveys)
     }
@@ -81,6 +89,10 @@ impl Survey {
     /// Whether [`Survey::revision`] includes every bump: the newest rows or the bump's compaction are readable.
     pub(super) fn shows_revision(&self) -> bool {
         self.revision() > 1 && (!self.lacks_end() || self.commit.compacted().is_some())
+    }
+
+    pub(super) fn has_only_loose_rows(&self) -> bool {
+        self.hashes.is_empty() && self.commit.index().is_none()
     }
 
     /// Whether the table `auth` is current and readable, and has authentication off.
@@ -132,5 +144,15 @@ impl Survey {
     /// Whether the newest rows are lost.
     fn lacks_end(&self) -> bool {
         self.holes.iter().any(|hole| hole.up_to.is_none())
+    }
+}
+
+fn put_of(found: &Found<'_>) -> Option<Head> {
+    match *found {
+        Found::Row(revision, row) if !is_tombstone(row) => {
+            Some(Head { revision, kv: KeyValue::decode(row).ok()?, hash: hash_of(row) })
+        }
+        Found::Head(ref head) => Some(head.clone()),
+        Found::Row(..) | Found::Hole(_) => None,
     }
 }
