@@ -56,7 +56,7 @@ pub(super) struct Site {
     pub out: BTreeMap<u64, bool>,
     /// (from, to, number) of a message -> the index of its arrow in the timeline.
     pub arrows: BTreeMap<(u64, u64, u64), usize>,
-    /// For each paused member, the events that wait for it, with the boot that was paused and the one that they are for.
+    /// For each paused member, the events that wait for it, with the paused boot and the boot that they are for.
     pub deferred: BTreeMap<u64, Vec<(u64, u64, What)>>,
     /// Events of members that an actor has met, but that are not for it. The world handles them after that actor.
     pub unhandled: Vec<(u64, Event)>,
