@@ -111,7 +111,7 @@ fn error<T: Debug>(result: Result<T, Status>) -> String {
 #[test]
 fn cve_2021_28235_logs_have_no_passwords_hashes_and_tokens() {
     let slow = ["--warning-apply-duration=1ns", "--warning-unary-request-duration=1ns", "--log-level=debug"];
-    let cluster = Cluster::lockstep(1, &[&FLAGS[..], &slow].concat());
+    let mut cluster = Cluster::lockstep(1, &[&FLAGS[..], &slow].concat());
     let mut root = cluster.client(0);
     let password = "Sesame-17";
     root.user_add(AuthUserAddRequest { name: "root".into(), password: password.into(), ..Default::default() })
@@ -130,6 +130,8 @@ fn cve_2021_28235_logs_have_no_passwords_hashes_and_tokens() {
     for secret in [password, "$2", &hash[..2], token.split('.').next().expect("its random part")] {
         assert!(!log.contains(&format!(":\\\"{secret}")) && !log.contains(token.as_str()), "{secret} is in\n{log}");
     }
+    // The log has the hashes in base64. The store gets them with its next commit.
+    cluster.members[0].terminate();
     let mut hashes = 0;
     for folder in ["wal", "snap"] {
         for file in std::fs::read_dir(cluster.members[0].data_dir.join("member").join(folder)).expect("a folder") {
@@ -140,7 +142,7 @@ fn cve_2021_28235_logs_have_no_passwords_hashes_and_tokens() {
             hashes += text.matches("$2").count();
         }
     }
-    assert!(hashes > 0, "the log has the hashes");
+    assert!(hashes > 0, "the store has the hashes");
 }
 
 /// Changes of users and roles, and requests of several users, in a random order. The answers, the auth revision and the
