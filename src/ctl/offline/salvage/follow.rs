@@ -61,20 +61,16 @@ pub(super) fn over_gaps(state: &mut State, log: &Log, mut index: u64, work: &mut
 
 /// The last entry after `index` that may have written this row, or else `index`.
 pub(super) fn last_writer(row: &Head, log: &Log, mut index: u64) -> Result<u64, Error> {
-    let mut next = index + 1;
-    while let entries @ [.., last] = &log.entries(next, CHUNK_BYTES)?[..] {
-        next = last.index() + 1;
-        for entry in entries {
-            touches(entry, |touch| {
-                if let Touch::Put(put) = touch
-                    && put.key == row.kv.key
-                    && (put.ignore_value && row.kv.version > 1 || row.row_with(&put.value).is_some())
-                {
-                    index = entry.index();
-                }
-            });
-        }
-    }
+    for_each_entry(log, index + 1, |entry| {
+        touches(entry, |touch| {
+            if let Touch::Put(put) = touch
+                && put.key == row.kv.key
+                && (put.ignore_value && row.kv.version > 1 || row.row_with(&put.value).is_some())
+            {
+                index = entry.index();
+            }
+        });
+    })?;
     Ok(index)
 }
 
@@ -92,11 +88,11 @@ pub(super) fn touches(entry: &Entry, mut f: impl FnMut(Touch<'_>)) -> bool {
 
 /// Whether the readable entries show that authentication was on at their end. After a loss, the state may not show it.
 pub(super) fn shows_auth_on(log: &Log) -> Result<bool, Error> {
-    let (mut is_on, mut next) = (false, 1);
-    while let entries @ [.., last] = &log.entries(next, CHUNK_BYTES)?[..] {
-        next = last.index() + 1;
-        let normal = entries.iter().filter(|entry| entry.r#type() == EntryType::EntryNormal);
-        for request in normal.filter_map(|entry| InternalRaftRequest::decode(entry.data()).ok()) {
+    let mut is_on = false;
+    for_each_entry(log, 1, |entry| {
+        if entry.r#type() == EntryType::EntryNormal
+            && let Ok(request) = InternalRaftRequest::decode(entry.data())
+        {
             let has_user = request.header.as_ref().is_some_and(|header| !header.username.is_empty());
             is_on = match Command::of(&request) {
                 Some(Command::ChangeAuth(Change::Disable)) => false,
@@ -105,8 +101,17 @@ pub(super) fn shows_auth_on(log: &Log) -> Result<bool, Error> {
                 _ => is_on,
             };
         }
-    }
+    })?;
     Ok(is_on)
+}
+
+/// Calls `f` with each readable entry from `next` on.
+fn for_each_entry(log: &Log, mut next: u64, mut f: impl FnMut(&Entry)) -> Result<(), Error> {
+    while let entries @ [.., last] = &log.entries(next, CHUNK_BYTES)?[..] {
+        next = last.index() + 1;
+        entries.iter().for_each(&mut f);
+    }
+    Ok(())
 }
 
 /// Whether the result of an entry may depend on the value of one of these keys.
