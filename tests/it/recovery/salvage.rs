@@ -88,11 +88,8 @@ impl Files {
         })
     }
 
-    /// Erases the lists of tables of all commits.
     fn without_lists(self) -> Files {
-        self.with_store(|store| {
-            positions(store, b"members_removed").into_iter().for_each(|at| store[at / 4096 * 4096..][..4096].fill(0));
-        })
+        self.with_store(|store| erase_lists(store))
     }
 
     /// Damages the layout, and both of redb's commit slots.
@@ -222,6 +219,11 @@ impl Stopped {
         self.ctl.fails(&format!("salvage --data-dir damaged --output refused {flags}"), says);
         assert!(!self.cluster.dir().join("refused").exists());
     }
+}
+
+/// Erases the lists of tables of all commits.
+fn erase_lists(store: &mut [u8]) {
+    positions(store, b"members_removed").into_iter().for_each(|at| store[at / 4096 * 4096..][..4096].fill(0));
 }
 
 fn values(kvs: &[KeyValue]) -> Vec<(&[u8], &[u8])> {

@@ -13,6 +13,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
+use super::erase_lists;
 use crate::util::search::positions;
 use crate::util::soak;
 
@@ -100,7 +101,7 @@ fn with_loose_rows(file: &[u8], all: &[Row]) -> Vec<Row> {
 fn without_a_list_of_tables_all_leaves_and_dictionaries_are_used() {
     let (mut file, rows) = written(&[(400, 3_000), (9_000, 100), (50, 3_000)], true, false);
     assert!(!positions(&file, &[0x37, 0xa4, 0x30, 0xec]).is_empty(), "a dictionary");
-    positions(&file, b"members_removed").into_iter().for_each(|at| file[at / 4_096 * 4_096..][..4_096].fill(0));
+    erase_lists(&mut file);
     let is_branch = |at: &usize| file[*at..][..2] == [2, 0] && file[at + 3] == 0;
     let branches = Vec::from_iter((4_096..file.len() - 4_095).step_by(4_096).filter(is_branch));
     assert!(branches.len() > 3, "three levels");
