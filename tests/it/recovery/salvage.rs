@@ -300,9 +300,13 @@ fn the_log_continues_a_store_that_has_lost_its_position() {
     let files = member.with_old_store().released().without_lists();
     let (report, kvs) = member.salvage(&files, &flags);
     assert!(kvs == member.kvs && report["doubtful"]["entries"]["last"].is_u64(), "{report}");
-    // Without the entry of the store's newest value, the whole log is applied.
+    // The entry of the store's newest value is in a gap.
     let (report, kvs) = member.salvage(&files.in_log(&member.value("a-large"), BYTE), &flags);
     assert!(values(&kvs) == values(&member.kvs), "{report}");
+    // The log ends before that entry, so the store has all of it.
+    let last = member.files.0.keys().filter(|path| path.extension().is_some_and(|it| it == "seg")).count();
+    let (report, kvs) = member.salvage(&member.files().released().without_lists().without_segment(last as u64), &flags);
+    assert!(kvs == member.kvs && report["doubtful"]["entries"].is_null(), "{report}");
 }
 
 #[test]

@@ -9,10 +9,13 @@ use bytes::Bytes;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::touched::Touch;
 use lockstep_core::member::auth::Change;
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{RangeOptions, Read};
 use lockstep_core::mvcc::salvage::Head;
 use lockstep_core::wal::salvage::Log;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::etcdserverpb::compare::CompareTarget;
+use lockstep_proto::mvccpb::KeyValue;
 use lockstep_proto::raftpb::{Entry, EntryType};
 use prost::Message;
 
@@ -59,19 +62,24 @@ pub(super) fn over_gaps(state: &mut State, log: &Log, mut index: u64, work: &mut
     }
 }
 
-/// The last entry after `index` that may have written this row, or else `index`.
-pub(super) fn last_writer(row: &Head, log: &Log, mut index: u64) -> Result<u64, Error> {
+/// The last entry after `index` that a store may contain, or else `index`. `row` is the store's newest verified put.
+///
+/// That is the last entry that may have written the row. But if a later one has written an older row, the right entry
+/// may be lost, and the store may contain the log up to its next gap or its end.
+pub(super) fn last_contained(row: &Head, store: &View, log: &Log, index: u64) -> Result<u64, Error> {
+    let (mut writer, mut older) = (index, index);
     for_each_entry(log, index + 1, |entry| {
         touches(entry, |touch| {
-            if let Touch::Put(put) = touch
-                && put.key == row.kv.key
-                && (put.ignore_value && row.kv.version > 1 || row.row_with(&put.value).is_some())
-            {
-                index = entry.index();
+            let Touch::Put(put) = touch else { return };
+            let is_older = |kv: &KeyValue| kv.value == put.value && kv.mod_revision <= row.revision.main;
+            if put.key == row.kv.key && (put.ignore_value && row.kv.version > 1 || row.row_with(&put.value).is_some()) {
+                writer = entry.index();
+            } else if store.range(&put.key, b"", RangeOptions::default()).is_ok_and(|it| it.kvs.iter().any(is_older)) {
+                older = entry.index();
             }
         });
     })?;
-    Ok(index)
+    Ok(if older > writer { log.reach(older) } else { writer })
 }
 
 /// Calls `f` with the operations of an entry, in both branches of a txn. Returns `false` if they are unknown.

@@ -269,12 +269,14 @@ fn position_of(survey: &Survey, exact_index: u64, state: &State, log: &Log, work
     if let Some(index) = survey.commit.index() {
         return Ok(index);
     }
-    let note = "Warning: the store's position in the log is lost, so the log is applied from the last verified value \
-                on. The store has an unknown part of the entries that count as lost.";
+    let note = "Warning: the store's position in the log is lost, so only entries that seem newer than its verified \
+                values are applied. The store may have a part of any entries that count as lost.";
     work.report.notes.push(note.to_owned());
-    let index = survey.last_put.as_ref().map_or(Ok(exact_index), |put| follow::last_writer(put, log, exact_index))?;
+    let Some(put) = &survey.last_put else { return Ok(exact_index) };
+    let view = state.replay.applier.view();
+    let index = follow::last_contained(put, &view, log, exact_index)?;
     if index > exact_index {
-        work.report.lose_entries(exact_index + 1, Some(index), &state.replay.applier.view());
+        work.report.lose_entries(exact_index + 1, Some(index), &view);
     }
     Ok(index)
 }
