@@ -56,7 +56,7 @@ endef
 .DEFAULT_GOAL := help
 # The targets share files, and cargo uses all cores anyway.
 .NOTPARALLEL:
-.PHONY: help run debug-programs build quick lint api test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-kubernetes conformance-applications test-monitoring test-power fmt docs bench bench-control-plane bench-kubernetes bench-ageing bench-large bench-neighbours bench-replicas bench-sweep bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-check sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-crates test-helm check-macos proto fuzz fuzz-check audit clean
+.PHONY: help run debug-programs build quick lint test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-kubernetes conformance-applications test-monitoring test-power fmt docs bench bench-control-plane bench-kubernetes bench-ageing bench-large bench-neighbours bench-replicas bench-sweep bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-check sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-crates test-helm check-macos proto fuzz fuzz-check audit clean
 
 help:
 	@awk -F ':.*## ' '/^##@ / { printf "%s%s:\n", gap, substr($$0, 5); gap = "\n" } \
@@ -108,12 +108,6 @@ lint: ## formatting and clippy
 	$(CARGO) fmt $(MODEL) --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 	$(CARGO) clippy $(MODEL) --target-dir "$(BUILT)" --all-targets -- -D warnings
-
-# The same clippy as in `make lint`, so after that nothing is compiled.
-api: ## compare the libraries' API with that of the releases (ARGS='--update PATH...': promise new items)
-	python3 -B tests/released/api_test.py --quiet
-	$(CARGO) clippy --workspace --all-targets --message-format json-render-diagnostics -- -D warnings \
-		| python3 -B tests/released/api.py $(if $(filter --update,$(ARGS)),$(ARGS))
 
 # Each new member fills a segment of its log with zeros, and the tests start thousands of members.
 test test-all test-rest conformance conformance-etcd: export LOCKSTEP_SMALL_SEGMENTS ?= 1

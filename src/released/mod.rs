@@ -1,5 +1,4 @@
 //! Every path of the library, item by item, so that a new `pub` item of an inner crate does not become a promise.
-//! `make api` compares them with what the releases have offered.
 //!
 //! Hidden paths are not, or no longer, a part of the documented API, and keep compiling. Items that the inner crates
 //! no longer have are in `wrappers`. Earlier methods of their types are in each crate's own module `released`.

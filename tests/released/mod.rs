@@ -3,7 +3,7 @@
 //!
 //! `<commit>/README.md` describes `<commit>/data.tar.zst`, the data that a release has written. `<commit>/api.rs` is
 //! a separate test program. It uses the library as programs for that release do, and must still compile and pass.
-//! So must the release's examples. `api.py` compares the libraries with `api.tsv`, which lists all public paths.
+//! So must the release's examples.
 
 mod archive;
 mod names;

@@ -1,4 +1,4 @@
-//! Code in the words of 0.1.0 compiles, and does what it did. `tests/released/api.py` only sees that the names exist.
+//! Code in the words of 0.1.0 compiles, and does what it did.
 
 use bytes::Bytes;
 use lockstep::ctl::client::{Client, Log, Settings};

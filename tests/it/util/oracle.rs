@@ -9,7 +9,7 @@ use super::skip::{not_in_first_tier, skip, soak_only};
 use super::soak::is_soak;
 
 /// The commits of the releases, oldest first.
-pub const RELEASES: &[&str] = &["a536095", "6714f38", "00751aa", "a6aaed5c", "180c050d"];
+pub const RELEASES: &[&str] = &["a536095", "6714f38", "00751aa", "a6aaed5c", "180c050d", "2a616041"];
 
 const ANOTHER_PROGRAM: &str = "it needs another program";
 
