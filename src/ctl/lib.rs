@@ -255,7 +255,10 @@ const VERSION: Command = leaf("version", "", "Prints the version", Action::Run(v
 
 const SNAPSHOT: Command = group("snapshot", "Snapshots", SNAPSHOT_COMMANDS);
 const SNAPSHOT_COMMANDS: &[Command] = &[
-    leaf("save", "<filename>", "Saves a member's snapshot to a file", Action::Run(snapshot::save)),
+    Command {
+        flags: snapshot::SAVE_FLAGS,
+        ..leaf("save", "<filename>", "Saves a member's snapshot to a file", Action::Run(snapshot::save))
+    },
     Command {
         flags: snapshot::RESTORE_FLAGS,
         ..leaf(
@@ -266,6 +269,7 @@ const SNAPSHOT_COMMANDS: &[Command] = &[
         )
     },
     Command {
+        flags: &[snapshot::ANY_DIGEST],
         long: snapshot::STATUS_LONG,
         ..leaf("status", "<filename>", "Shows the status of a snapshot file", Action::Run(snapshot::status))
     },

@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use super::snapshot::{RestoreProgress, bump, failed, log_summary, path_of};
+use super::snapshot::{self, RestoreProgress, bump, failed, log_summary, path_of};
 use crate::flags::{Flag, Kind, flag};
 use crate::offline::restore::{StoreHashes, summarized, sums};
 use crate::offline::{Event, Request};
@@ -18,6 +18,9 @@ pub static RESTORE_FLAGS: &[Flag] = &[
     flag("initial-cluster-token", Kind::Text, "etcd-cluster", "the token of the new cluster"),
     flag("output", Kind::Text, "", "where to put the members' data directories, each under its member's name"),
     flag("skip-hash-check", Kind::Bool, "false", "do not require a digest (for a copy of a data directory's database)"),
+    snapshot::SOURCE_WAL_DIR,
+    snapshot::SKIP_LOG,
+    snapshot::SKIP_MEMBER_CHECK,
     flag("bump-revision", Kind::Count, "0", "how much to increase the latest revision"),
     flag(
         "mark-compacted",
@@ -51,7 +54,7 @@ pub fn restore(context: &mut Context) -> Result<(), Failure> {
     for (at, (name, urls)) in (1..).zip(members) {
         let request = Request {
             snapshot: path_of(path),
-            snapshot_wal_dir: None,
+            snapshot_wal_dir: snapshot::source_wal_dir(flags),
             data_dir: output.join(&name),
             wal_dir: None,
             initial_cluster: initial_cluster.clone(),
@@ -62,7 +65,7 @@ pub fn restore(context: &mut Context) -> Result<(), Failure> {
             bump_revision,
         };
         let (mut rows, mut progress) = (0, RestoreProgress::default());
-        let restored = summarized(&request, &mut |event| {
+        let restored = summarized(&request, snapshot::skipped(flags), &mut |event| {
             if let Event::Loaded { rows: loaded, .. } = event {
                 rows = loaded;
             }

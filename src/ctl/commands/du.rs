@@ -9,7 +9,7 @@ use lockstep_host::golang::{human_bytes, printable};
 use lockstep_proto::locksteppb::SizesRequest;
 use serde_json::json;
 
-use super::snapshot::{failed, path_of, warn_if_damaged};
+use super::snapshot::{ANY_DIGEST, check_digest, failed, path_of};
 use crate::client::Client;
 use crate::flags::{Kind, flag};
 use crate::offline::file::{self, Snapshot};
@@ -24,6 +24,7 @@ pub(crate) const COMMAND: Command = Command {
         flag("limit", Kind::Count32, "40", "most folders to show; the smallest are summed up"),
         flag("sort-by", Kind::Text, "bytes", "what makes a folder large (bytes, keys)"),
         flag("snapshot", Kind::Text, "", "read this snapshot file, of Lockstep or etcd, instead of a cluster"),
+        ANY_DIGEST,
     ],
     long: "A folder is a prefix that ends with a slash. Bytes are those of the present keys and values, without
 history and before compression. With authentication, the user must be allowed to read the whole prefix.
@@ -49,7 +50,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         context.printer.choose(&flags.text("write-out"), false)?;
         let (path, mut largest) = (path_of(flags.bytes("snapshot")), Largest::new(by, limit as usize));
         let sizes = sizes_in(&path, &prefix).map_err(|why| failed(format!("--snapshot {}: {why}", path.display())))?;
-        warn_if_damaged(&path);
+        check_digest(flags, &path)?;
         sizes
             .into_iter()
             .for_each(|(key, bytes)| largest.add_below(&prefix, depth as usize, &key, Size { keys: 1, bytes }));

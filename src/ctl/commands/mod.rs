@@ -21,6 +21,7 @@ pub(crate) mod du;
 pub mod elect;
 pub mod endpoint;
 pub mod export;
+mod freshness;
 pub mod get;
 pub mod import;
 mod import_check;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use lockstep_host::golang::human_bytes;
 
-use super::snapshot::{failed, path_of, warn_if_damaged};
+use super::snapshot::{ANY_DIGEST, check_digest, failed, path_of};
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::inspect::is_in_use;
 use crate::offline::maintain;
@@ -14,6 +14,7 @@ use crate::{Context, Failure, code, emit, say_error};
 pub static HASHKV_FLAGS: &[Flag] = &[
     flag("rev", Kind::Int, "0", "maximum revision to hash (default: latest revision)"),
     flag("data-dir", Kind::Text, "", "hash the data directory of a stopped member, instead of a file"),
+    ANY_DIGEST,
 ];
 pub static HASHKV_LONG: &str = "The file is a snapshot, the database of a stopped etcd, or a store of lockstepd.
 With --write-out=simple it is a line of comma-separated items: hash, hash revision, compact revision.
@@ -48,15 +49,17 @@ pub fn hashkv(context: &mut Context) -> Result<(), Failure> {
     }
     let hash = match (flags.bytes("data-dir"), flags.args.as_slice()) {
         (b"", [file]) => {
-            maintain::hash_kv_of_file(&path_of(file), revision).inspect(|_| warn_if_damaged(&path_of(file)))
+            let hash = maintain::hash_kv_of_file(&path_of(file), revision).map_err(failed)?;
+            check_digest(flags, &path_of(file))?;
+            hash
         }
-        (dir, []) if !dir.is_empty() => maintain::hash_kv_of_dir(&path_of(dir), revision),
+        (dir, []) if !dir.is_empty() => maintain::hash_kv_of_dir(&path_of(dir), revision).map_err(failed)?,
         (_, args) => {
             let text = format!("accepts 1 arg(s), received {}; or use --data-dir", args.len());
             return Err(Failure::new(code::ERROR, text));
         }
     };
-    context.printer.hash_kv_of_file(&hash.map_err(failed)?)
+    context.printer.hash_kv_of_file(&hash)
 }
 
 pub fn verify(context: &mut Context) -> Result<(), Failure> {

@@ -16,14 +16,15 @@ use lockstep_proto::etcdserverpb::SnapshotResponse;
 use tokio::time::timeout_at;
 use tonic::Streaming;
 
-use super::archive::if_needed::why_not_new;
+use super::archive::if_needed::{ACCEPT_LOSS, why_not_new};
+use super::freshness::{self, Freshness};
 use super::offline::wait_for;
-use crate::client::{Client, Settings, block_on, never, stream_error};
+use crate::client::{Client, Settings, block_on, connect, never, stream_error};
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::file::Snapshot;
 use crate::offline::inspect::is_store;
 use crate::offline::maintain::status_of_file;
-use crate::offline::restore::summarized;
+use crate::offline::restore::{Skipped, summarized};
 use crate::offline::{Event, Request};
 use crate::output::Output;
 use crate::progress::Flow;
@@ -32,6 +33,8 @@ use crate::{Context, Failure, code, emit, missing, say_error};
 pub static STATUS_LONG: &str = "With --write-out=simple it is a line of comma-separated items:
 hash, revision, total keys, total size.
 ";
+pub static SAVE_FLAGS: &[Flag] =
+    &[flag("skip-member-check", Kind::Bool, "false", "save even if the member is cut off or has a CORRUPT alarm")];
 pub static RESTORE_FLAGS: &[Flag] = &[
     DATA_DIR,
     WAL_DIR,
@@ -40,12 +43,24 @@ pub static RESTORE_FLAGS: &[Flag] = &[
     PEER_URLS,
     NAME,
     flag("skip-hash-check", Kind::Bool, "false", "do not require a digest (for a copy of a data directory's database)"),
+    SOURCE_WAL_DIR,
+    SKIP_LOG,
+    SKIP_MEMBER_CHECK,
     flag("bump-revision", Kind::Count, "0", "how much to increase the latest revision"),
     MARK_COMPACTED,
     MAP_SIZE,
     flag("if-new-cluster", Kind::Bool, "false", "restore only the last member, and only if all --endpoints are empty"),
     flag("wait", Kind::Duration, "20s", "with --if-new-cluster, how long to wait for the other members"),
+    ACCEPT_LOSS,
 ];
+pub(crate) const ANY_DIGEST: Flag =
+    flag("skip-hash-check", Kind::Bool, "false", "read a snapshot file even if its digest is wrong");
+pub(super) const SOURCE_WAL_DIR: Flag =
+    flag("source-wal-dir", Kind::Text, "", "the --wal-dir of the member whose directory or store is restored");
+pub(super) const SKIP_LOG: Flag =
+    flag("skip-log", Kind::Bool, "false", "restore member/snap/db without the writes that only its log has");
+pub(super) const SKIP_MEMBER_CHECK: Flag =
+    flag("skip-member-check", Kind::Bool, "false", "restore a member whose data was found to differ from the others'");
 pub(super) const DATA_DIR: Flag =
     flag("data-dir", Kind::Text, "", "the directory to restore to ({name}.etcd by default)");
 pub(super) const WAL_DIR: Flag =
@@ -87,7 +102,11 @@ pub fn save(context: &mut Context) -> Result<(), Failure> {
     // member always has a time limit.
     let limit = if context.flags.changed("command-timeout") { client.deadline() } else { never() };
     let endpoint = log_string(endpoint.as_bytes());
+    let mut freshness = Freshness::Current;
     let taken = block_on(async {
+        if !context.flags.bool("skip-member-check") {
+            freshness = examine(&client).await?;
+        }
         let stream = client.snapshot_until(client.deadline()).await?;
         log_client("v3/maintenance.go:236", "opened snapshot stream; downloading");
         log("snapshot/v3_snapshot.go:96", "fetching snapshot", &format!(r#","endpoint":{endpoint}"#));
@@ -108,10 +127,18 @@ pub fn save(context: &mut Context) -> Result<(), Failure> {
     if !version.is_empty() {
         say(&format!("Server version {version}"));
     }
-    if client.status(&client.settings.endpoints[0]).is_ok_and(|status| status.leader == 0) {
-        say_error("Warning: the member has no leader, so the snapshot may lack the cluster's newest writes.");
+    if freshness == Freshness::Unknown {
+        say_error("Warning: the member has no leader. The snapshot lacks any writes that only silent members have.");
     }
     Ok(())
+}
+
+async fn examine(client: &Client) -> Result<Freshness, String> {
+    // The request for a snapshot waits for a member that is starting, and otherwise fails with etcdctl's words.
+    if connect(&client.settings, &client.settings.endpoints[0]).await.is_err() {
+        client.snapshot_until(client.deadline()).await?;
+    }
+    freshness::examine(client).await.map_err(|why| format!("{why}, or give --skip-member-check"))
 }
 
 /// Saves a snapshot of the client's only endpoint, without log lines.
@@ -133,21 +160,21 @@ pub fn status(context: &mut Context) -> Result<(), Failure> {
     let path = path_of(path);
     wait_for(&context.flags, &path)?;
     let status = status_of_file(&path).map_err(failed)?;
-    warn_if_damaged(&path);
+    check_digest(&context.flags, &path)?;
     context.printer.snapshot_status(&status)
 }
 
-/// For commands that read a file whatever its digest, as etcdutl does. A copy of a database has whole pages, and no
-/// digest.
-pub(super) fn warn_if_damaged(path: &Path) {
+/// For commands that only read a file. A copy of a database has whole pages, and no digest.
+pub(super) fn check_digest(flags: &Flags, path: &Path) -> Result<(), Failure> {
     let is_damaged = |file: Snapshot| !file.bytes().is_multiple_of(512) && file.verify(false).is_err();
-    if !is_store(path) && Snapshot::open(path, "open").is_ok_and(is_damaged) {
-        say_error(&format!(
-            "Warning: {} is damaged: its SHA-256 digest is wrong or incomplete, so `snapshot restore` refuses it. Use \
-             another copy, or save a new snapshot.",
-            path.display()
-        ));
+    if flags.bool("skip-hash-check") || is_store(path) || !Snapshot::open(path, "open").is_ok_and(is_damaged) {
+        return Ok(());
     }
+    Err(failed(format!(
+        "{} is damaged: its SHA-256 digest is wrong or incomplete, so `snapshot restore` refuses it. Use another copy, \
+         or save a new snapshot. --skip-hash-check reads it anyway",
+        path.display()
+    )))
 }
 
 pub fn restore(context: &mut Context) -> Result<(), Failure> {
@@ -168,7 +195,8 @@ pub fn restore(context: &mut Context) -> Result<(), Failure> {
     }
     wait_for(flags, &request.snapshot)?;
     let mut progress = RestoreProgress::default();
-    let summary = summarized(&request, &mut |event| progress.report(&request, event)).map_err(failed)?;
+    let summary =
+        summarized(&request, skipped(flags), &mut |event| progress.report(&request, event)).map_err(failed)?;
     log_summary(&summary);
     Ok(())
 }
@@ -189,7 +217,20 @@ pub(super) fn log_summary(summary: &Summary) {
 
 fn request(flags: &Flags, path: &[u8]) -> Result<Request, Failure> {
     let (skip_hash_check, bump_revision) = (flags.bool("skip-hash-check"), bump(flags)?);
-    Ok(Request { skip_hash_check, bump_revision, ..member_request(flags, path) })
+    Ok(Request {
+        skip_hash_check,
+        bump_revision,
+        snapshot_wal_dir: source_wal_dir(flags),
+        ..member_request(flags, path)
+    })
+}
+
+pub(super) fn source_wal_dir(flags: &Flags) -> Option<PathBuf> {
+    Some(flags.bytes("source-wal-dir")).filter(|dir| !dir.is_empty()).map(path_of)
+}
+
+pub(super) fn skipped(flags: &Flags) -> Skipped {
+    Skipped { log: flags.bool("skip-log"), member_check: flags.bool("skip-member-check") }
 }
 
 /// Reads only the flags that describe the new member.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lockstep_core::interop::restore::NewCluster;
 use lockstep_core::interop::store::{self, Keep, Loaded};
 use lockstep_core::mvcc::{Bucket, Store};
-use lockstep_proto::etcdserverpb::AlarmMember;
+use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
 use prost::Message;
 
 /// Keeps what a new cluster keeps, and notes the alarms among it.
@@ -37,6 +37,12 @@ impl Keep for Noting {
     fn extra_entries(&mut self, loaded: &Loaded) -> Vec<(Bucket, Bytes, Bytes)> {
         self.cluster.extra_entries(loaded)
     }
+}
+
+pub(super) fn is_corrupt(store: &Store, member_id: u64) -> bool {
+    let alarm = AlarmMember { member_id, alarm: AlarmType::Corrupt.into() };
+    let all = store.bucket_scan(Bucket::Alarm).unwrap_or_default();
+    all.iter().any(|(key, _)| AlarmMember::decode(&key[..]).is_ok_and(|raised| raised == alarm))
 }
 
 /// Removes all alarms, and returns a note about each.

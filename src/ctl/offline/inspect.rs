@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use lockstep_core::member::boot;
+use lockstep_core::member::repair::files::Files;
 use lockstep_core::member::repair::with_doctor;
 use lockstep_core::mvcc::{self, Backend, Store};
 use lockstep_core::ports::disk::{Disk, DiskFile, Open};
@@ -91,12 +92,19 @@ impl Stopped {
         Ok(Stopped { disk, wal_disk, wal_dir, lock, _log_lock })
     }
 
+    /// The markers beside store and log.
+    pub(crate) fn files(&self) -> Files {
+        Files { disk: self.disk.clone(), wal_disk: self.wal_disk.clone(), wal_dir: format!("./{}", self.wal_dir) }
+    }
+
     /// Opens the store and verifies the checksum of every page.
     pub fn store(&self) -> Result<Looked, Error> {
         if !self.disk.exists(boot::STORE_PATH).unwrap_or(false) {
             return Err(self.without_store());
         }
-        open_store(&self.disk, boot::STORE_PATH)
+        let mut looked = open_store(&self.disk, boot::STORE_PATH)?;
+        looked.files = Some(self.files());
+        Ok(looked)
     }
 
     /// The error for a missing store. It says whether the log is enough to rebuild the store.
@@ -161,6 +169,8 @@ pub struct Looked {
     /// The lock that keeps a server from starting in the store's data directory. `None` if a [`Stopped`] holds this
     /// lock, or if there is no lock file.
     _lock: Option<File>,
+    /// `None` for a copy of the store alone.
+    pub(super) files: Option<Files>,
 }
 
 impl Drop for Looked {
@@ -192,12 +202,12 @@ pub fn open_file(path: &Path) -> Result<Looked, Error> {
 
 fn open_store(disk: &Arc<dyn Disk>, path: &str) -> Result<Looked, Error> {
     let (store, backend) = Store::open(disk.clone(), path, mvcc::Options::default())?;
-    Ok(Looked { store, backend, _lock: None })
+    Ok(Looked { store, backend, _lock: None, files: None })
 }
 
 /// The data directory that contains `store`. `None` if the path of `store` does not end with `member/snap/db`,
 /// which is the store's path in every data directory.
-fn data_dir_of(store: &Path) -> Option<PathBuf> {
+pub(super) fn data_dir_of(store: &Path) -> Option<PathBuf> {
     let store = store.canonicalize().ok()?;
     let data_dir = store.ancestors().nth(Path::new(boot::STORE_PATH).iter().count())?;
     store.ends_with(boot::STORE_PATH).then(|| data_dir.to_owned())

@@ -4,7 +4,8 @@
 //! which are in no snapshot of an etcd.
 //!
 //! From a data directory, all entries of the log are taken over, although this member may not know that they are
-//! committed: clients may have received the answers.
+//! committed: clients may have received the answers. A store that still lies in its data directory stands for that
+//! directory, because it lacks the newest writes after a crash.
 //!
 //! While a snapshot is loaded into the new store, one thread verifies the snapshot's digest, and another one
 //! creates the log. The data directory is renamed into place only after the snapshot is loaded and verified, and
@@ -14,6 +15,7 @@
 //! of one new cluster. Their logs do not contain the restored state, but start after it, like the log of a member
 //! that has received a snapshot from its leader: see [`boot::restored_at`].
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -21,20 +23,20 @@ use std::thread;
 use lockstep_core::interop::snapshot;
 use lockstep_core::interop::store::{self, Everything};
 use lockstep_core::member::boot;
-use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::{Member, Membership};
 use lockstep_core::member::summary::Summary;
 use lockstep_core::mvcc::{self, Store};
 use lockstep_core::ports::disk::Disk;
-use lockstep_core::wal;
+use lockstep_core::wal::{self, Wal};
 use lockstep_host::datadir::damage::Damage;
 use lockstep_proto::raftpb::Entry;
 
-use super::alarms::Noting;
+use super::alarms::{self, Noting};
 use super::directory::{self, MEMBER, STORE, Unfinished, real_disk};
 use super::ending::Ending;
 use super::etcd_dir::{self, EtcdDir};
 use super::file::{self, Snapshot, Watched, reason};
-use super::inspect::{self, Looked, is_store, open_file, open_member};
+use super::inspect::{self, Looked, data_dir_of, is_store, open_file, open_member};
 use super::replay::{self, Replay};
 
 /// Which file to restore (`snapshot`), and which member to create. The other fields are named after the flags of
@@ -42,7 +44,7 @@ use super::replay::{self, Replay};
 #[derive(Clone, Debug)]
 pub struct Request {
     pub snapshot: PathBuf,
-    /// The directory of the log, if `snapshot` is a data directory whose member had `--wal-dir`.
+    /// The directory of the log, if `snapshot` is the data directory or the store of a member that had `--wal-dir`.
     pub snapshot_wal_dir: Option<PathBuf>,
     pub name: String,
     pub initial_cluster: String,
@@ -52,6 +54,13 @@ pub struct Request {
     pub wal_dir: Option<PathBuf>,
     pub skip_hash_check: bool,
     pub bump_revision: i64,
+}
+
+/// The checks that the operator has overruled, named after the flags `--skip-…`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Skipped {
+    pub log: bool,
+    pub member_check: bool,
 }
 
 impl Request {
@@ -126,50 +135,127 @@ enum Source {
 }
 
 impl Source {
-    fn open(request: &Request, say: &mut dyn FnMut(Event<'_>)) -> Result<Source, Error> {
+    fn open(request: &Request, skipped: Skipped, say: &mut dyn FnMut(Event<'_>)) -> Result<Source, Error> {
         let (path, wal_dir) = (&request.snapshot, request.snapshot_wal_dir.as_deref());
-        if path.is_dir() {
-            let store = path.join(boot::STORE_PATH);
-            if is_store(&store) {
-                let (looked, entries) = open_member(path, wal_dir)?;
-                return Ok(Source::Store(Box::new(looked), entries));
+        let source = match path.is_dir() {
+            true if skipped.log => {
+                return Err(Error::Refused(format!("--skip-log is for the file {}", boot::STORE_PATH)));
             }
-            let log = wal_dir.map_or_else(|| path.join(boot::WAL_DIR), Path::to_owned);
-            if !store.exists() && !log.exists() {
+            true => Source::of_directory(path, wal_dir, false, say)?,
+            false => Source::of_file(request, skipped, say)?,
+        };
+        if let Source::Store(looked, _) = &source
+            && !skipped.member_check
+            && let Some(doubt) = why_unsound(looked)
+        {
+            return Err(Error::Refused(format!(
+                "{doubt}. Use another member's data or a backup, or `salvage`, which reports what is doubtful. \
+                 `snapshot restore --skip-member-check` takes it as it is"
+            )));
+        }
+        Ok(source)
+    }
+
+    fn of_directory(
+        path: &Path,
+        wal_dir: Option<&Path>,
+        ignores_v2_keys: bool,
+        say: &mut dyn FnMut(Event<'_>),
+    ) -> Result<Source, Error> {
+        let store = path.join(boot::STORE_PATH);
+        let log = wal_dir.map_or_else(|| path.join(boot::WAL_DIR), Path::to_owned);
+        if is_store(&store) {
+            if !has_log(&log) {
+                let log = log.display();
                 return Err(Error::Refused(format!(
-                    "{} is a folder without {}: give a snapshot, the data directory of a \
-                     stopped member, or a folder that `etcdctl backup` has written",
-                    path.display(),
-                    boot::STORE_PATH
+                    "{log} has no log. Name the member's --wal-dir as --source-wal-dir"
                 )));
             }
-            return Ok(Source::Etcd(Box::new(EtcdDir::open(path, wal_dir, false, &mut |note| {
-                say(Event::Note(note))
-            })?)));
+            let (looked, entries) = open_member(path, wal_dir)?;
+            return Ok(Source::Store(Box::new(looked), entries));
         }
-        let snapshot = Snapshot::open(path, "open")?;
-        if !is_store(path) {
-            return Ok(Source::Snapshot(snapshot));
+        if !store.exists() && !log.exists() {
+            return Err(Error::Refused(format!(
+                "{} is a folder without {}: give a snapshot, the data directory of a \
+                 stopped member, or a folder that `etcdctl backup` has written",
+                path.display(),
+                boot::STORE_PATH
+            )));
         }
-        if !request.skip_hash_check {
+        let note = &mut |note: &str| say(Event::Note(note));
+        Ok(Source::Etcd(Box::new(EtcdDir::open(path, wal_dir, ignores_v2_keys, note)?)))
+    }
+
+    fn of_file(request: &Request, skipped: Skipped, say: &mut dyn FnMut(Event<'_>)) -> Result<Source, Error> {
+        let (path, wal_dir) = (&request.snapshot, request.snapshot_wal_dir.as_deref());
+        let (snapshot, is_own) = (Snapshot::open(path, "open")?, is_store(path));
+        if is_own && !request.skip_hash_check {
             return Err(file::Error::from(snapshot::Error::Missing).into());
         }
-        Ok(Source::Store(Box::new(open_file(path)?), Vec::new()))
+        let is_database = is_own || request.skip_hash_check && snapshot.database_bytes() == snapshot.bytes();
+        // Only a server creates the lock, so its store had a log. etcd leaves no such sign.
+        let had_log = |dir: &PathBuf| {
+            wal_dir.is_some() || has_log(&dir.join(boot::WAL_DIR)) || is_own && dir.join(MEMBER).join("lock").exists()
+        };
+        match data_dir_of(path).filter(|_| is_database && !skipped.log).filter(had_log) {
+            Some(dir) => Source::with_log(&dir, wal_dir, say),
+            None if wal_dir.is_some() => Err(Error::Refused(format!(
+                "--source-wal-dir needs a data directory, or its {} without --skip-log",
+                boot::STORE_PATH
+            ))),
+            None if is_own => Ok(Source::Store(Box::new(open_file(path)?), Vec::new())),
+            None => Ok(Source::Snapshot(snapshot)),
+        }
     }
+
+    /// For the store in the data directory `dir`.
+    fn with_log(dir: &Path, wal_dir: Option<&Path>, say: &mut dyn FnMut(Event<'_>)) -> Result<Source, Error> {
+        let source = Source::of_directory(dir, wal_dir, true, say).map_err(|error| {
+            let advice = "The store is restored with its log, which can have newer writes. --skip-log gives these up";
+            Error::Refused(format!("{error}\n{advice}"))
+        })?;
+        if matches!(&source, Source::Store(_, entries) if !entries.is_empty()) {
+            say(Event::Note("The log's newer entries are restored, too. A copy of the store alone lacks them."));
+        }
+        Ok(source)
+    }
+}
+
+/// Whether a folder has a log of etcd or Lockstep.
+fn has_log(dir: &Path) -> bool {
+    let is_log = |file: fs::DirEntry| file.path().extension().is_some_and(|end| end == "wal" || end == "seg");
+    fs::read_dir(dir).into_iter().flatten().flatten().any(is_log)
+}
+
+/// What the files of a member say against its data.
+fn why_unsound(looked: &Looked) -> Option<&'static str> {
+    let files = looked.files.as_ref()?;
+    let owner = Wal::owner(&*files.wal_disk, &files.wal_dir).ok().map(|owner| owner.member_id);
+    let id = owner.or_else(|| Some(files.peers()?.member_id))?;
+    // A voter stops before it applies an entry of the other history.
+    let is_voter = Membership::load(&looked.store).is_ok_and(|all| all.voters().any(|voter| voter.id == id));
+    if files.divergence().is_some() && !is_voter {
+        return Some("this replica stopped because its data differs from the voters', so it may mix two histories");
+    }
+    alarms::is_corrupt(&looked.store, id).then_some("this member has a CORRUPT alarm")
 }
 
 /// Restores a snapshot into a new data directory. If this fails, everything that was created is removed.
 pub fn restore(request: &Request, say: &mut dyn FnMut(Event<'_>)) -> Result<(), Error> {
-    summarized(request, say).map(drop)
+    summarized(request, Skipped::default(), say).map(drop)
 }
 
 /// Like [`restore`], and describes the new cluster.
-pub(crate) fn summarized(request: &Request, say: &mut dyn FnMut(Event<'_>)) -> Result<Summary, Error> {
+pub(crate) fn summarized(
+    request: &Request,
+    skipped: Skipped,
+    say: &mut dyn FnMut(Event<'_>),
+) -> Result<Summary, Error> {
     let (data_dir, wal_dir) = (&*request.data_dir, request.wal_dir.as_deref());
     let ending = Ending::of(request, "").map_err(Error::Refused)?;
     Unfinished::check(data_dir, wal_dir)?;
     say(Event::Started);
-    let source = Source::open(request, say)?;
+    let source = Source::open(request, skipped, say)?;
     let unfinished = Unfinished::begin(data_dir, wal_dir)?;
     let summary = build(&unfinished, request, source, &ending, say)?;
     unfinished.finish()?;

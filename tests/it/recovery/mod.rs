@@ -6,6 +6,7 @@ pub mod backups;
 pub mod doctor;
 pub mod drill;
 pub mod last_copy;
+pub mod newest_data;
 pub mod one_command;
 pub mod recover;
 pub mod repair;

@@ -19,7 +19,7 @@ use crate::util::oracle::{self, Etcd};
 use crate::util::port::Port;
 use crate::util::wait::eventually;
 
-fn wait_for_no_leader(cluster: &Cluster, at: usize) {
+pub(super) fn wait_for_no_leader(cluster: &Cluster, at: usize) {
     let page = || http_get(&cluster.members[at].client_url(), "/lockstep/recovery");
     eventually("no leader", || page().is_some_and(|(_, page)| page.contains("\"has_leader\":false")));
 }
@@ -172,11 +172,12 @@ fn the_archive_is_used_as_far_as_it_restores_and_old_members_stop() {
     let said = ctl.fails(&recover, "--data-dir");
     assert!(said.contains("The archive has the newest log") && !said.contains("Lost"), "{said}");
     fs::rename(dir.join("000001/parts"), root.join("parts")).expect("the parts of snapshots");
-    let said = ctl.ok(&format!("{recover} --dry-run"));
+    let said = ctl.fails(&recover, "--accept-loss");
     assert!(said.contains("m0 has the newest log") && said.contains("Lost: the writes after revision 1 "), "{said}");
     fs::rename(root.join("parts"), dir.join("000001/parts")).expect("the parts of snapshots");
     fs::remove_file(&log_objects()[objects]).expect("an object");
-    let said = ctl.ok(&format!("{recover} --data-dir new {member}"));
+    ctl.fails(&format!("{recover} --data-dir new {member}"), "--accept-loss");
+    let said = ctl.ok(&format!("{recover} --accept-loss --data-dir new {member}"));
     let lines = [&format!("after revision {kept} "), &format!("knows of revision {known} "), "m0 stops."];
     assert!(lines.iter().all(|line| said.contains(line)) && cluster.members[0].wait_end().success(), "{said}");
     cluster.members[0].add_flags(&[&format!("--data-dir={}/new", root.display())]);

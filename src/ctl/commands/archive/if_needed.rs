@@ -14,13 +14,16 @@ use lockstep_host::text::time;
 use crate::client::{Settings, block_on};
 use crate::commands::recover::probe::{self, Answer, PAUSE};
 use crate::commands::snapshot::failed;
-use crate::flags::Flags;
+use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::Request;
 use crate::offline::directory::{MEMBER, Unfinished};
 use crate::offline::salvage::ASIDE_DIR;
 use crate::offline::swap::Place;
 use crate::progress::Stages;
 use crate::{Failure, code, missing, say_error};
+
+pub(crate) const ACCEPT_LOSS: Flag =
+    flag("accept-loss", Kind::Bool, "false", "in an init container, restore although damaged/ has a member's files");
 
 /// The folders of a member that has neither a store nor a log. A restore needs their names. Dropping this moves them
 /// back, since their notes keep the member from starting a new cluster.
@@ -81,8 +84,9 @@ pub(super) fn why_needless(flags: &Flags, settings: &Settings, request: &Request
     }
     missing::disable();
     let survivor = find_survivor(settings, flags, None)?;
-    if survivor.is_some() {
-        remove_unfinished(request)?;
+    match survivor {
+        Some(_) => remove_unfinished(request)?,
+        None => check_aside(flags, request)?,
     }
     Ok(survivor.map(|url| format!("a member of a cluster answers at {url}")))
 }
@@ -108,10 +112,24 @@ pub(crate) fn why_not_new(flags: &Flags, settings: &Settings, request: &Request)
     missing::disable();
     let survivor = find_survivor(settings, flags, Some(members.saturating_sub(1)))?;
     if survivor.is_none() {
+        check_aside(flags, request)?;
         // A server that has waited here has left empty folders.
         Leftovers::move_away(request)?.discard();
     }
     Ok(survivor.map(|url| format!("a member of a cluster answers at {url}")))
+}
+
+/// Files that a repair has put aside are the last copy once no member has data.
+fn check_aside(flags: &Flags, Request { data_dir, wal_dir, .. }: &Request) -> Result<(), Failure> {
+    let aside = Place { data_dir: data_dir.join(ASIDE_DIR), wal_dir: wal_dir.as_ref().map(|dir| dir.join(ASIDE_DIR)) };
+    if flags.bool("accept-loss") || !aside.has_files().map_err(failed)? {
+        return Ok(());
+    }
+    Err(failed(format!(
+        "{0} has a member's files, which may have writes that the backup lacks. `salvage --data-dir {0}` combines \
+         both. --accept-loss restores the backup alone, and keeps these files",
+        aside.data_dir.display()
+    )))
 }
 
 /// No server starts beside what an interrupted restore has left.

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use lockstep_core::member::archive::catalog::{Contents, Plan, Target};
+use lockstep_core::member::archive::catalog::Target;
 use lockstep_host::text::time;
 
-use super::if_needed::{Leftovers, why_needless};
+use super::if_needed::{ACCEPT_LOSS, Leftovers, why_needless};
 use super::{TO_INDEX, TO_REVISION, TO_TIME};
 use crate::client::Settings;
 use crate::commands::snapshot::{self, bump, failed, path_of};
@@ -35,6 +35,7 @@ const FLAGS: &[Flag] = &[
     flag("output", Kind::Text, "", "write this snapshot file instead of a data directory"),
     flag("if-needed", Kind::Bool, "false", "do nothing if --data-dir or one of --endpoints has a member"),
     flag("wait", Kind::Duration, "20s", "with --if-needed, how long to wait for members that are starting"),
+    ACCEPT_LOSS,
     snapshot::DATA_DIR,
     snapshot::WAL_DIR,
     snapshot::INITIAL_CLUSTER,
@@ -84,7 +85,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     }
     let (bucket, named) = (super::open(flags, url)?, super::timeline(flags));
     let all = archive::contents(&bucket, named).map_err(failed)?;
-    let plan = archive::plan(&bucket, &all, named, target).map_err(failed)?;
+    let plan = archive::plan_restore(&bucket, &all, named, target).map_err(failed)?;
     let raise = match bump {
         0 if flags.bool("keep-revision") => Raise::No,
         0 if flags.bool("again") => Raise::above(&all, &plan, time::unix_ms()).once(),
@@ -129,12 +130,6 @@ fn run(context: &mut Context) -> Result<(), Failure> {
             say(&format!("The cluster had reached revision {}, but a gap lies before that.", newest.revision));
         }
     }
-    if let Some(former) = may_have_run_on(&all, &plan).filter(|_| named.is_none() && target == Target::Newest) {
-        say_error(&format!(
-            "Warning: timeline {timeline} began less than a minute after the last entry of timeline {former}, whose \
-             cluster may still have run. If timeline {timeline} is of a rehearsal, restore with --timeline {former}."
-        ));
-    }
     if let Some((_, newest)) = newest.filter(|(_, newest)| bump > 0 && new_revision <= newest.revision) {
         say_error(&format!(
             "Warning: clients may have seen revisions up to {}, which will be used again. Without --bump-revision, a \
@@ -159,14 +154,4 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     }
     summary.iter().for_each(snapshot::show_summary);
     Ok(())
-}
-
-/// A timeline that ends so shortly before the planned one that its cluster may only have been quiet.
-fn may_have_run_on(all: &[Contents], plan: &Plan) -> Option<u64> {
-    /// A quiet cluster adds an entry this often.
-    const HEARTBEAT_MS: u64 = 60_000;
-    let chosen = all.iter().find(|one| one.timeline == plan.timeline)?;
-    let begin_ms = chosen.stretches.first()?.from().unix_ms;
-    let is_close = |one: &&Contents| one.timeline != plan.timeline && one.newest.unix_ms + HEARTBEAT_MS > begin_ms;
-    all.iter().filter(|one| !one.stretches.is_empty()).rfind(is_close).map(|one| one.timeline.number)
 }

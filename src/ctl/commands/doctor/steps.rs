@@ -225,7 +225,8 @@ impl Steps<'_> {
     }
 
     fn save(&self, member: &Member, to: &Dirs) -> Step {
-        let save = self.shell.at(&member.endpoint, &format!("snapshot save {}", quoted(to.snapshot())));
+        let save =
+            self.shell.at(&member.endpoint, &format!("snapshot save {} --skip-member-check", quoted(to.snapshot())));
         to.step(&format!("Save the data of {}", member.name()), format!("mkdir -p {} && {save}", quoted(to.data)))
     }
 
@@ -385,8 +386,8 @@ fn pid_to_copy_from(member: &Member) -> Option<u64> {
 }
 
 fn restore_of(file: &Path) -> String {
-    // etcd's own database has no digest.
-    let skip = if file.ends_with(STORE_PATH) { " --skip-hash-check" } else { "" };
+    // etcd's own database has no digest, and is chosen only if its log is of no use.
+    let skip = if file.ends_with(STORE_PATH) { " --skip-hash-check --skip-log" } else { "" };
     format!("snapshot restore {}{skip} --bump-revision={} --mark-compacted", quoted(file), unseen_revision(0, 0))
 }
 

@@ -20,14 +20,13 @@ use crate::Failure;
 use crate::commands::archive;
 use crate::commands::snapshot::failed;
 use crate::offline::Request;
+use crate::offline::archive::QUIET_MS;
 use crate::offline::archive::restore::{self, CheckLost, Raise, Restored};
 use crate::offline::interrupt::Deferred;
 use crate::progress::Stages;
 
 /// How long the archive must stand still. A cluster that takes writes uploads twice a second by default.
 const WATCH: Duration = Duration::from_secs(3);
-/// A cluster that takes no writes uploads one entry each minute.
-const QUIET_MS: u64 = 70_000;
 
 pub(super) struct Archived {
     bucket: Archive,
@@ -270,6 +269,6 @@ fn intact<T>(read: Result<T, Error>, damage: &mut Vec<Error>) -> Result<Option<T
     }
 }
 
-fn unusable(why: impl std::fmt::Display) -> Failure {
-    super::refused(format!("{why}. Without --archive-url, a survivor is used"))
+pub(super) fn unusable(why: impl std::fmt::Display) -> Failure {
+    super::refused(format!("{why}. With an empty --archive-url=, a survivor is used"))
 }

@@ -10,6 +10,7 @@ mod archived;
 pub(super) mod probe;
 mod survey;
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use lockstep_core::member::archive::catalog;
@@ -24,7 +25,7 @@ use super::archive::{self, IDENTITY, INSTANCE};
 use super::confirm::{DRY_RUN, YES, confirm};
 use super::snapshot::{self, failed};
 use crate::client::{Settings, block_on};
-use crate::flags::{Flag, Kind, flag};
+use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::archive::restore::{self, Restored};
 use crate::offline::interrupt::Deferred;
 use crate::progress::Stages;
@@ -34,14 +35,21 @@ use crate::{Action, Context, Failure, code, emit, leaf, missing, say_error};
 pub(crate) const COMMAND: Command = Command {
     flags: FLAGS,
     long: "Asks the members at --endpoints and all that they know. The survivor with the newest log restarts as a
-cluster of its own, with a higher revision, and the other members are told to stop. If the archive's log is newer, it
-is restored to --data-dir instead, for which the flags are those of `archive restore`.
+cluster of its own, with a higher revision, and the other members are told to stop. If the log in the members' archive
+is newer, it is restored to --data-dir instead, for which the flags are those of `archive restore`.
 ",
     ..leaf("recover", "[--archive-url {URL}] [options]", "Makes a new cluster after a lost quorum", Action::Run(run))
 };
 
 const FLAGS: &[Flag] = &[
-    flag("archive-url", Kind::Text, "", "the cluster's archive, if it has one"),
+    flag(
+        "archive-url",
+        Kind::Text,
+        "",
+        "the cluster's archive (the one that the survivors name by default; empty: none)",
+    ),
+    flag("accept-loss", Kind::Bool, "false", "go on although the archive knows of writes that cannot be restored"),
+    flag("skip-member-check", Kind::Bool, "false", "use the survivor with the newest log even if its store is corrupt"),
     flag("assume-dead", Kind::List, "", "names or IDs of members to give up, although something answers for them"),
     IDENTITY,
     INSTANCE,
@@ -84,18 +92,19 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         let damage = probe::find_damage(&settings, &urls);
         survey.survivors.iter_mut().zip(damage).for_each(|(one, is_damaged)| one.is_corrupt |= is_damaged);
     }
-    let read = || Archived::read(archive::open(flags, flags.bytes("archive-url"))?, survey.best());
-    let archived = flags.changed("archive-url").then(read).transpose()?;
+    let open = |url: &[u8]| archive::open(flags, url).map_err(|it| archived::unusable(it.message.unwrap_or_default()));
+    let archived = archive_url(flags, &survey)?.map(|url| Archived::read(open(&url)?, survey.best())).transpose()?;
     show_plan(&survey, archived.as_ref());
     let better = archived.as_ref().and_then(|archived| Some((archived, archived.better?)));
     let last = better.map_or(survey.best().last(), |(_, to)| to.last());
     survey.check_waiting(last)?;
+    check_choice(flags, survey.best(), archived.as_ref())?;
     let request = snapshot::member_request(flags, b"");
     if better.is_some() && !flags.bool("dry-run") {
         if !flags.changed("data-dir") {
             let text = "to restore the archive, run this on the machine of the first new member, with --data-dir, \
-                        --name, --initial-cluster and --initial-advertise-peer-urls; without --archive-url, the \
-                        survivor is used";
+                        --name, --initial-cluster and --initial-advertise-peer-urls. With an empty --archive-url=, \
+                        the survivor is used, and the archive's later writes are lost";
             return Err(Failure::new(code::BAD_ARGS, text));
         }
         restore::check(&request).map_err(failed)?;
@@ -149,6 +158,38 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Members tell their archive only to `root`, and take orders from nobody else.
+fn archive_url(flags: &Flags, survey: &Survey) -> Result<Option<Vec<u8>>, Failure> {
+    if flags.changed("archive-url") {
+        return Ok(Some(flags.bytes("archive-url").to_vec()).filter(|url| !url.is_empty()));
+    }
+    let urls = survey.survivors.iter().filter_map(|one| one.archive.as_ref()?.get("ETCD_ARCHIVE_URL"));
+    let urls = BTreeSet::from_iter(urls.filter(|url| !url.is_empty()));
+    if urls.len() > 1 {
+        return Err(refused(format!("the survivors have different archives, {urls:?}: name one as --archive-url")));
+    }
+    let url = urls.first().inspect(|url| emit(format!("The members' archive is {url:?}.\n").as_bytes()));
+    Ok(url.map(|url| url.as_bytes().to_vec()))
+}
+
+/// Fails if the plan gives up known writes or takes corrupt data, unless a flag says so.
+fn check_choice(flags: &Flags, best: &Page, archived: Option<&Archived>) -> Result<(), Failure> {
+    if archived.is_some_and(|one| one.loss(best).is_some()) && !flags.bool("accept-loss") {
+        return Err(refused(
+            "the archive has writes that the new cluster would lack. Nothing was changed. Bring back the archive's \
+             objects or another member, or give these writes up with --accept-loss",
+        ));
+    }
+    if best.is_corrupt && archived.is_none_or(|one| one.better.is_none()) && !flags.bool("skip-member-check") {
+        return Err(refused(format!(
+            "the store of {} is corrupt. Nothing was changed. Stop it, and salvage its files, or use another survivor \
+             or a backup. --skip-member-check makes a cluster of it anyway",
+            best.name()
+        )));
+    }
+    Ok(())
+}
+
 fn refused(why: impl std::fmt::Display) -> Failure {
     failed(with_doctor(why))
 }
@@ -179,10 +220,8 @@ fn show_plan(survey: &Survey, archived: Option<&Archived>) {
     };
     emit(text.as_bytes());
     let damage = archived.iter().flat_map(|one| &one.damage).map(|error| format!("in the archive, {error}"));
-    let corrupt = (better.is_none() && best.is_corrupt)
-        .then(|| format!("the store of {} is corrupt. To use another survivor or a backup, stop it", best.name()));
     let doubt = archived.and_then(|one| one.doubt(best));
-    let notes = survey.notes.iter().cloned().chain(damage).chain(corrupt).chain(doubt);
+    let notes = survey.notes.iter().cloned().chain(damage).chain(doubt);
     notes.for_each(|note| say_error(&format!("Warning: {note}")));
 }
 

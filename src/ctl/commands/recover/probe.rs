@@ -25,7 +25,7 @@ use crate::say_error;
 
 pub(super) const PAGE: &str = "/lockstep/recovery";
 pub(crate) const PAUSE: Duration = Duration::from_millis(250);
-pub(super) const LIMIT: Duration = Duration::from_secs(3);
+pub(crate) const LIMIT: Duration = Duration::from_secs(3);
 /// A member gives up its connection to a frozen or unplugged peer after 5 s.
 const LINK_PATIENCE: Duration = Duration::from_secs(8);
 /// A verification reads all files, so it may take so many times `--command-timeout`.

@@ -10,6 +10,9 @@ use lockstep_host::text::time;
 
 use super::Error;
 
+/// A cluster that takes no writes uploads one entry each minute.
+pub(crate) const QUIET_MS: u64 = 70_000;
+
 /// All timelines, the oldest first. If one is named, the others may be unreadable.
 pub(crate) fn contents(bucket: &dyn Bucket, named: Option<u64>) -> Result<Vec<Contents>, Error> {
     let (numbers, mut all) = (catalog::timelines(bucket)?, Vec::new());
@@ -60,6 +63,45 @@ pub(crate) fn plan(bucket: &dyn Bucket, all: &[Contents], named: Option<u64>, ta
         }
     }
     chosen.plan(bucket, exact)?.ok_or_else(|| outside(all, among, target))
+}
+
+/// Like [`plan`], for a restore that has no other evidence of which data is wanted. It also refuses a newest state
+/// that lacks known writes, and a timeline that may be a rehearsal.
+pub(crate) fn plan_restore(
+    bucket: &dyn Bucket,
+    all: &[Contents],
+    named: Option<u64>,
+    target: Target,
+) -> Result<Plan, Error> {
+    let plan = plan(bucket, all, named, target)?;
+    let chosen = all.iter().find(|one| one.timeline == plan.timeline).expect("a plan is of one of the timelines");
+    let is_guess = named.is_none() && matches!(target, Target::Newest | Target::Time { .. });
+    if let Some(former) = may_have_run_on(all, chosen).filter(|_| is_guess) {
+        let (new, former) = (chosen.timeline.number, former.timeline.number);
+        return Err(Error::Refused(format!(
+            "timeline {new} began within about a minute of the last entry of timeline {former}, whose cluster may only \
+             have been quiet. If timeline {new} is of a rehearsal, give --timeline {former}. If clients have used it, \
+             give --timeline {new}. The archive has:{}",
+            describe(all)
+        )));
+    }
+    match chosen.stretches.last().filter(|last| target == Target::Newest && chosen.newest.index > last.last_index) {
+        None => Ok(plan),
+        Some(last) => {
+            let why =
+                format!(": the cluster had reached revision {}, but a gap lies before that", chosen.newest.revision);
+            Err(refused(all, target, &why, Some((chosen, last.to))))
+        }
+    }
+}
+
+/// A timeline that ends so shortly before the chosen one that its cluster may have outlived the beginning of that one.
+fn may_have_run_on<'a>(all: &'a [Contents], chosen: &Contents) -> Option<&'a Contents> {
+    let begin_ms = chosen.stretches.first()?.from().unix_ms;
+    let is_close = |one: &&Contents| one.timeline != chosen.timeline && one.newest.unix_ms + QUIET_MS > begin_ms;
+    // A time in an earlier timeline is not made doubtful by those that follow it.
+    let is_former = |one: &&Contents| one.stretches.first().is_some_and(|first| first.from().unix_ms <= begin_ms);
+    all.iter().filter(is_former).rfind(is_close)
 }
 
 /// The only timeline that has this time, and its last entry at that time.

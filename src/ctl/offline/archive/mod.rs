@@ -29,7 +29,7 @@ use lockstep_core::ports::disk::Disk;
 use lockstep_host::text::time;
 use lockstep_proto::raftpb::Entry;
 
-pub(crate) use self::choice::{contents, describe, plan};
+pub(crate) use self::choice::{QUIET_MS, contents, describe, plan, plan_restore};
 use super::directory::{self, STORE};
 use super::file::{self, Snapshot, Watched, reason};
 use super::replay::Replay;

@@ -29,7 +29,6 @@ use lockstep_core::member::archive::catalog::unseen_revision;
 use lockstep_core::member::boot;
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::history::{self, History};
-use lockstep_core::member::repair::files::Files;
 use lockstep_core::member::repair::with_doctor;
 use lockstep_core::member::salvage::forget_root;
 use lockstep_core::mvcc::read::{self, Write};
@@ -141,7 +140,7 @@ pub(crate) fn salvage(request: &Request<'_>, show: &mut dyn FnMut(&str, u64, u64
     let state = rebuild(&damaged, request, &mut work)?;
     write(&unfinished, state, &damaged, request, &mut work)?;
     let is_replica = damaged.own(&damaged.members, request).is_some_and(|own| own.is_learner);
-    if is_replica && files_of(&stopped).divergence().is_some() {
+    if is_replica && stopped.files().divergence().is_some() {
         let note = "Warning: this replica stopped because its data differs from the voters'. It may mix two histories.";
         work.report.notes.push(note.to_owned());
         work.report.doubtful_up_to = Some(work.report.revision);
@@ -218,15 +217,11 @@ impl Work<'_> {
     }
 }
 
-fn files_of(stopped: &Stopped) -> Files {
-    Files { disk: stopped.disk.clone(), wal_disk: stopped.wal_disk.clone(), wal_dir: format!("./{}", stopped.wal_dir) }
-}
-
 /// The history that the note beside the log and the store name.
 fn history_of(stopped: &Stopped, surveys: &[Survey]) -> Result<History, Error> {
     let row = surveys.iter().find_map(|survey| survey.commit.table(Bucket::Cluster).entries.get(history::KEY));
     let stored: History = row.and_then(|row| str::from_utf8(row).ok()?.parse().ok()).unwrap_or_default();
-    let noted = files_of(stopped).history().unwrap_or_default();
+    let noted = stopped.files().history().unwrap_or_default();
     if noted.is_unrelated(stored) {
         let text = format!("the log has the history {noted}, and the store has {stored}: check --wal-dir");
         return Err(Error::Unusable(text));

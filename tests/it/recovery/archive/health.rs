@@ -181,17 +181,22 @@ fn a_follower_with_a_key_reports_an_archive_in_clear_text() {
 }
 
 #[test]
-fn a_restore_warns_of_a_timeline_that_may_be_a_rehearsal() {
+fn a_timeline_that_may_be_a_rehearsal_must_be_named() {
     let mut archived = Archived::start(1, &[]);
     archived.archive_value("production");
-    let ended_ms = time::unix_ms();
+    let (ended_ms, in_production) = (time::unix_ms(), now());
+    archived.archive_value("production");
     archived.lose_all();
     archived.restore("");
-    let is_in_time = time::unix_ms() < ended_ms + 30_000;
     archived.archive_value("rehearsal");
-    let said = archived.ctl.run(&archived.trial("")).stderr;
-    assert!(said.contains("restore with --timeline 1") || !is_in_time, "{said}");
-    assert!(!archived.ctl.run(&archived.trial("--timeline 2")).stderr.contains("rehearsal"));
+    let (is_in_time, in_rehearsal) = (time::unix_ms() < ended_ms + 60_000, now());
+    archived.archive_value("rehearsal");
+    for target in [String::new(), format!("--to-time {in_rehearsal}")].iter().filter(|_| is_in_time) {
+        archived.ctl.fails(&archived.trial(target), "give --timeline 1");
+    }
+    for flags in ["--timeline 1", "--timeline 2", &format!("--to-time {in_production}")] {
+        archived.ctl.ok(&archived.trial(flags));
+    }
 }
 
 #[test]

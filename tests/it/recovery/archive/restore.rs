@@ -80,7 +80,7 @@ fn a_restored_cluster_uses_no_revision_twice_and_begins_a_timeline() {
     assert_eq!(archived.ranges().len(), 2);
     assert!(first.iter().all(|file| file.exists()), "the old timeline stays");
     assert!(
-        ctl.ok(&format!("archive restore {} --output new.db", archived.url))
+        ctl.ok(&format!("archive restore {} --output new.db --timeline 2", archived.url))
             .contains(&format!("revision {new} of timeline 2"))
     );
     assert!(
