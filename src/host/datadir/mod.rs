@@ -9,6 +9,7 @@
 //! leftovers   deals with the files of earlier runs before a swap
 //! fence       keeps etcd from starting on Lockstep's files
 //! directory   creates a member's data directory atomically
+//! replaced    where the members run that a recovery from the archive has replaced
 //! file        random access to a snapshot file, for `interop/`
 //! damage      decides which errors name `doctor`
 //! ```
@@ -21,6 +22,7 @@ pub mod file;
 pub mod import;
 pub mod leftovers;
 pub mod prepared;
+pub mod replaced;
 pub mod replay;
 pub mod swap;
 

@@ -9,11 +9,13 @@ use std::path::Path;
 
 use lockstep_core::interop::store::{self, Export, For, Loaded};
 use lockstep_core::member::archive::catalog::{self, Contents, Plan};
+use lockstep_core::member::membership::Membership;
 use lockstep_core::member::membership::history::History;
 use lockstep_core::member::summary::Summary;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::mvcc::{self, Store};
 use lockstep_core::ports::bucket::Bucket;
+use lockstep_host::datadir::replaced;
 
 use super::draft::with_draft;
 use super::{Error, Event, Rebuilding, failed, rebuild_temporarily};
@@ -158,11 +160,17 @@ fn make_directory(
         let mut ending = ending(request, &state)?;
         // The index goes on, so that the store can stay where it is.
         ending.start.index = ending.start.index.max(restored.index + 1);
+        let former = Membership::load(store).map_err(store::Error::from)?;
         store::revise(store, &Loaded::default(), &mut ending.keep(0))?;
-        // Members of an etcd or an earlier release tell no history.
-        for history in replaced.iter().flat_map(|history| [History::default(), *history]) {
-            let id = history.mark(plan.timeline.cluster_id);
-            store.bucket_put(mvcc::Bucket::MembersRemoved, format!("{id:x}").as_bytes(), b"removed");
+        if let Some(history) = replaced {
+            // Members of an etcd or an earlier release tell no history. The former cluster may have replaced others.
+            let marks = [History::default(), history].map(|history| history.mark(plan.timeline.cluster_id));
+            for id in marks.into_iter().chain(former.removed()) {
+                store.bucket_put(mvcc::Bucket::MembersRemoved, format!("{id:x}").as_bytes(), b"removed");
+            }
+            let (root, urls) =
+                (unfinished.root(), Vec::from_iter(former.members().flat_map(|it| it.peer_urls.clone())));
+            replaced::write(&root, &urls).map_err(|error| failed("noting the old members in", &root, &error))?;
         }
         store.set_consistent_index(ending.start.index, ending.start.term);
         ending.write_log(&unfinished)?;
