@@ -43,6 +43,11 @@ pub enum Fact<'a> {
         number: u64,
         ask: &'a LockOp,
     },
+    /// The member has applied a txn of this call that has created its key. The call may have ended.
+    CallCreates {
+        number: u64,
+        revision: i64,
+    },
     CallSteps {
         number: u64,
         input: &'a queue::Input,

@@ -1,8 +1,9 @@
 //! A contender in the queue of a lock or an election: which request follows which response.
 
+use lockstep_core::member::apply::Response;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::ops::{modified_at, op};
-use lockstep_core::member::queue::{self, Contender, Effects, Goal, Input, Place, Request};
+use lockstep_core::member::queue::{self, Attempts, Contender, Effects, Goal, Input, Place, Request};
 use lockstep_proto::etcdserverpb::request_op::Request as Op;
 use lockstep_proto::etcdserverpb::{
     RangeResponse, ResponseHeader, ResponseOp, TxnRequest, TxnResponse, WatchResponse, response_op,
@@ -15,7 +16,8 @@ use crate::simulation::played;
 /// The create revision of the contender's key. All responses have the revision 9, unless they create the key.
 const OWN: i64 = 5;
 
-/// Each step is `response > effects`. The contender is done after the last one, and not before.
+/// Each step is `response > effects`, or what becomes of the first txn: `late`, `lost` or `hidden`. The contender
+/// is done after the last one, and not before.
 const LOCKS: &[&str] = &[
     "created > won 5",
     "found > claim, first > won 9",
@@ -28,16 +30,21 @@ const LOCKS: &[&str] = &[
     "created-behind > look, none > check, recreated > mutex: session is expired",
     // Timeouts cost no place while there is a leader.
     "busy > enter, found-behind > claim, second > look, busy > look, none > check, busy > check, rewritten > won 9",
-    "leaderless > etcdserver: request timed out",
-    // The first txn may have created the key.
-    "busy > enter, leaderless > enter etcdserver: request timed out, leaderless > enter, found > leave-unless-oldest, \
-     applied >",
+    // The first txn may be applied after its timeout.
+    "busy > enter, late, found > won 9",
+    "leaderless > settle etcdserver: request timed out, leaderless > settle, late, found > leave, applied >",
+    "leaderless > settle etcdserver: request timed out, late, denied > leave, applied >",
+    "leaderless > settle etcdserver: request timed out, lost, leaderless >",
+    "leaderless > settle etcdserver: request timed out, refused >",
+    // Another call has created the key, unless a snapshot has hidden that this one has.
+    "leaderless > settle etcdserver: request timed out, found-behind >",
+    "leaderless > settle etcdserver: request timed out, hidden, found > leave-unless-oldest, applied >",
     "created-behind > look, leaderless > leave, applied > etcdserver: request timed out",
     "created-behind > look, key > watch, denied > leave, busy > leave denied, busy > leave, denied >",
     // A canceled call deletes what it has written, unless an earlier call may hold the lock.
     "cancel >, created > leave, applied >",
     "cancel >, found >",
-    "cancel >, busy > enter, found > leave-unless-oldest, applied >",
+    "cancel >, busy > settle, late, found > leave, applied >",
     "found > claim, cancel >, first >",
     "found-behind > claim, cancel >, second > leave-claimed, applied >",
     "created-behind > look, key > watch, cancel > leave, applied >",
@@ -61,9 +68,19 @@ fn contenders_wait_win_and_leave() {
         for case in cases {
             let (mut contender, first) = Contender::begin(place(), goal.clone());
             assert_eq!(first, Request::Txn(place().enter(&goal)));
+            let mut attempts = Attempts::default();
+            attempts.proposed(1);
             for step in case.split(", ") {
                 assert!(!contender.is_done(), "{case}: done before {step}");
-                let (response, expected) = step.split_once(" >").expect("a step");
+                let Some((response, expected)) = step.split_once(" >") else {
+                    match (step, input("created")) {
+                        ("late", Input::Txn(created)) => _ = attempts.answered(1, &Ok(Response::Txn(created))),
+                        ("lost", _) => _ = attempts.answered(1, &Err(EtcdError::LeaderChanged)),
+                        _ => attempts.skipped_entries(),
+                    }
+                    continue;
+                };
+                contender.learn(&attempts);
                 assert_eq!(
                     describe(&goal, queue::step_in_cluster(&mut contender, true, input(response))),
                     expected.trim(),
@@ -133,6 +150,29 @@ fn a_repeated_call_keeps_the_key_that_it_has_won() {
     }
 }
 
+/// The txn is in the leader's log when its followers are gone, and is committed after the call has failed. Its key held
+/// the lock from then on.
+#[test]
+fn a_call_that_fails_in_an_outage_leaves_no_key() {
+    for (room, value) in [("lock/a", ""), ("elect/a", "v")] {
+        let traces = [(1, 2, 3), (2, 3, 1), (3, 1, 2)].map(|(at, one, other)| {
+            played(&format!(
+                "members 3\nuntil 30s
+                2000ms client 1 at 1 grant 1 600
+                2000ms client 2 at 1 grant 2 600
+                3000ms crash {one} for 9s
+                3000ms crash {other} for 15s
+                3010ms client 1 at {at} contend {room} 1 {value}
+                22000ms client 2 at 1 contend {room} 2 {value}\n"
+            ))
+        });
+        for trace in traces {
+            let heard = |client, what| trace.lines().any(|line| line.contains(client) && line.contains(what));
+            assert!(heard("client 1 hears", "timed out") && heard("client 2 hears", ": owns"), "{trace}");
+        }
+    }
+}
+
 fn place() -> Place {
     Place::of(b"a", 7)
 }
@@ -153,7 +193,7 @@ fn input(word: &str) -> Input {
     match word {
         "created" => txn(true, OWN, vec![ResponseOp::default(), read(kv(OWN, "v"))]),
         "created-behind" => txn(true, OWN, vec![ResponseOp::default(), read(kv(2, ""))]),
-        "found" => txn(false, 9, vec![read(kv(OWN, "v")), read(kv(OWN, "v"))]),
+        "found" => txn(false, 9, vec![read(KeyValue { mod_revision: OWN, ..kv(OWN, "v") }), read(kv(OWN, "v"))]),
         "found-behind" => txn(false, 9, vec![read(kv(OWN, "v")), read(kv(2, ""))]),
         "applied" | "refused" => txn(word == "applied", 9, Vec::new()),
         "key" => Input::Range(range(vec![kv(2, "")])),
@@ -182,6 +222,7 @@ fn deletion(written: i64) -> TxnRequest {
 fn describe(goal: &Goal, Effects { request, answer }: Effects) -> String {
     let known = [
         ("enter", Request::Txn(place().enter(goal))),
+        ("settle", Request::Txn(place().settle())),
         ("leave", Request::Txn(deletion(OWN))),
         ("leave-claimed", Request::Txn(deletion(9))),
         ("look", Request::Range(place().predecessor(OWN))),

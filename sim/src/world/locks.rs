@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use lockstep_core::member::apply::{Response, range};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::leaderless::Leadership;
-use lockstep_core::member::queue::{Contender, Input, Request, Won, step_in_cluster};
+use lockstep_core::member::queue::{Attempts, Contender, Input, Request, Won, step_in_cluster};
 use lockstep_core::member::watch;
 use lockstep_core::mvcc::View;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
@@ -37,6 +37,8 @@ pub(super) struct LockCalls {
     /// The calls by the numbers of their requests in progress. So responses to former requests find no call.
     open: BTreeMap<u64, LockCall>,
     requests: u64,
+    /// By member, and by the number of the call's operation. They outlast their calls, for the checker.
+    attempts: BTreeMap<(u64, u64), Attempts>,
 }
 
 struct LockCall {
@@ -122,6 +124,9 @@ impl LockCalls {
             },
         };
         let Some(mut call) = self.open.remove(&request) else { return Ok(()) };
+        if let Some(attempts) = self.attempts.get(&(member, call.number)) {
+            call.contender.learn(attempts);
+        }
         let effects = step_in_cluster(&mut call.contender, true, input.clone());
         let (number, is_done) = (call.number, call.contender.is_done());
         site.tell(member, Fact::CallSteps { number, input: &input, effects: &effects, is_done });
@@ -156,6 +161,9 @@ impl LockCalls {
                     Ok(()) => call.id = at.propose(proposal, expires),
                     Err(error) => failure = (1, error),
                 }
+                if let Some(id) = call.id.filter(|_| call.contender.is_entering()) {
+                    self.attempts.entry((member, call.number)).or_default().proposed(id);
+                }
             }
             Request::Range(_) => call.id = at.read(expires),
             Request::Watch { key, start_revision } => {
@@ -174,6 +182,11 @@ impl LockCalls {
 
     /// A member has answered a proposal, which may be that of a call.
     pub(super) fn lock_reply(&mut self, site: &mut Site, member: u64, id: u64, result: &Result<Response, EtcdError>) {
+        for (&(_, number), attempts) in self.attempts.range_mut((member, 0)..=(member, u64::MAX)) {
+            if let Some(revision) = attempts.answered(id, result) {
+                site.tell(member, Fact::CallCreates { number, revision });
+            }
+        }
         let Some((request, _)) = self.find(member, id) else { return };
         let step = match result {
             Ok(Response::Txn(txn)) => Step::Response { request, input: Box::new(Input::Txn(txn.clone())) },
@@ -198,8 +211,14 @@ impl LockCalls {
         respond(site, member, request, step);
     }
 
+    /// This member has installed a snapshot.
+    pub(super) fn skip_lock_entries(&mut self, member: u64) {
+        self.attempts.range_mut((member, 0)..=(member, u64::MAX)).for_each(|(_, attempts)| attempts.skipped_entries());
+    }
+
     /// The process of this member has ended, and its calls with it.
     pub(super) fn drop_lock_calls(&mut self, site: &mut Site, clients: &mut Clients, member: u64) {
+        self.attempts.retain(|(at, _), _| *at != member);
         let ended: Vec<_> = self.open.extract_if(.., |_, call| call.member == member).collect();
         for (_, call) in ended {
             let told = self.lock_answered(site, clients, &call, Err("connection lost".to_owned()));

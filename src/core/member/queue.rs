@@ -15,9 +15,15 @@
 //!
 //! An etcd, or a release before 0.6.0, wins without a claim. Beside such a member, no call deletes the oldest key.
 //!
+//! A txn that enters may be applied after it has timed out. The member applies it like any other, so the call learns
+//! from its [`Attempts`] whether a key is its own. After an error, the call sends a txn without an effect through the
+//! log, and deletes the key that an attempt has created until then.
+//!
 //! A [`Contender`] is one call of `Lock` or `Campaign`. It has one [`Request`] in progress, which the caller makes on
 //! behalf of the client. A new request replaces the former one, whose responses are then ignored. The caller continues
 //! until [`Contender::is_done`], also after the client has been answered or has disconnected.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use lockstep_proto::etcdserverpb::compare::CompareResult;
@@ -29,6 +35,7 @@ use lockstep_proto::etcdserverpb::{
 };
 use lockstep_proto::mvccpb::event::EventType;
 
+use super::apply::Response;
 use super::error::EtcdError;
 use super::ops::{created_at, first_pair, modified_at, op, revision_of};
 use crate::mvcc::read::prefix_end;
@@ -70,14 +77,24 @@ pub struct Contender {
     do_all_claim: bool,
     /// The client has left, or has got its error, while a write was under way.
     is_canceled: bool,
-    /// A txn that enters has timed out, so a key that is found may be this call's.
-    may_have_entered: bool,
+    attempts: Attempts,
     /// The revision at which the key was created.
     revision: i64,
     /// The revision of this call's last write of the key, if it is known.
     written: Option<i64>,
     /// The header of the response that created or found the key.
     header: Option<ResponseHeader>,
+}
+
+/// What has become of the txns with which one call has tried to enter, whether or not they have timed out.
+#[derive(Clone, Debug, Default)]
+pub struct Attempts {
+    /// The request IDs of those that may still be applied.
+    open: BTreeSet<u64>,
+    /// The revision at which one has created the key.
+    created: Option<i64>,
+    /// One may have been applied without a response.
+    is_hidden: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -137,6 +154,8 @@ enum State {
     Watching,
     /// The read of the contender's own key.
     Checking,
+    /// The txn without an effect that follows the attempts to enter. The client no longer waits.
+    Settling,
     /// The txn that deletes the key. The client receives `error` afterwards.
     Leaving {
         error: Option<String>,
@@ -165,6 +184,12 @@ impl Place {
             success: std::iter::once(op(Op::RequestPut(put))).chain(owner.clone()).collect(),
             failure: std::iter::once(op(Op::RequestRange(self.own()))).chain(owner).collect(),
         }
+    }
+
+    /// Reads the key, but through the log: it has a deletion that never runs.
+    pub fn settle(&self) -> TxnRequest {
+        let failure = vec![op(Op::RequestRange(RangeRequest { keys_only: true, ..self.own() }))];
+        TxnRequest { failure, ..leave(self.key.clone(), -1) }
     }
 
     /// Reads the newest of the keys that were created before `revision`.
@@ -203,6 +228,41 @@ impl Place {
     }
 }
 
+impl Attempts {
+    /// A txn that enters was proposed with this request ID.
+    pub fn proposed(&mut self, id: u64) {
+        self.open.insert(id);
+    }
+
+    /// Takes a reply of consensus or apply, at any time. Returns the revision of the key if this attempt has created it.
+    pub fn answered(&mut self, id: u64, result: &Result<Response, EtcdError>) -> Option<i64> {
+        // Consensus gives up a doubtful proposal with a timeout.
+        if *result == Err(EtcdError::Timeout) || !self.open.remove(&id) {
+            return None;
+        }
+        self.is_hidden |= *result == Err(EtcdError::NoSpaceLeft);
+        let response = match result.as_ref().ok()? {
+            Response::Deferred(deferred) => deferred.without_rows(),
+            whole => whole,
+        };
+        let Response::Txn(TxnResponse { succeeded: true, header, .. }) = response else { return None };
+        Some(*self.created.insert(revision_of(header)))
+    }
+
+    /// The member has installed a snapshot in place of entries.
+    pub fn skipped_entries(&mut self) {
+        self.is_hidden |= !self.open.is_empty();
+    }
+
+    pub fn is_open(&self, id: u64) -> bool {
+        self.open.contains(&id)
+    }
+
+    fn may_have_key(&self) -> bool {
+        !self.open.is_empty() || self.created.is_some() || self.is_hidden
+    }
+}
+
 impl Contender {
     /// Returns the contender and its first request.
     pub fn begin(place: Place, goal: Goal) -> (Contender, Request) {
@@ -214,7 +274,7 @@ impl Contender {
             may_be_repeated: true,
             do_all_claim: false,
             is_canceled: false,
-            may_have_entered: false,
+            attempts: Attempts::default(),
             revision: 0,
             written: None,
             header: None,
@@ -224,6 +284,16 @@ impl Contender {
 
     pub fn is_done(&self) -> bool {
         self.state == State::Done
+    }
+
+    /// Whether the request in progress is one of the [`Attempts`].
+    pub fn is_entering(&self) -> bool {
+        self.state == State::Entering
+    }
+
+    /// Call this before each step.
+    pub fn learn(&mut self, attempts: &Attempts) {
+        self.attempts.clone_from(attempts);
     }
 
     pub fn step(&mut self, input: Input) -> Effects {
@@ -239,6 +309,9 @@ impl Contender {
             (State::Looking, Input::Range(response)) => self.looked(&response),
             (State::Watching, Input::Watched(response)) => self.watched(&response),
             (State::Checking, Input::Range(own)) => self.checked(&own),
+            (State::Settling, Input::Txn(response)) => {
+                self.clean_up(first_pair(response.responses.first()).map(|found| found.create_revision))
+            }
             (State::Leaving { error }, Input::Txn(_)) => self.end(error.clone().map(Err)),
             (state, input) => unreachable!("{input:?} is no response to the request of {state:?}"),
         }
@@ -250,15 +323,28 @@ impl Contender {
 
     fn entered(&mut self, response: &TxnResponse) -> Effects {
         (self.header, self.revision) = (response.header, create_revision(response));
-        self.written = response.succeeded.then_some(self.revision);
-        match (response.succeeded, self.is_canceled) {
-            // The call that has written the key may be waiting with it.
-            (false, true) if !self.may_have_entered => self.end(None),
-            (_, true) => self.leave(None),
+        let is_unchanged = first_pair(response.responses.first()).is_some_and(|kv| kv.mod_revision == self.revision);
+        let has_created = response.succeeded || is_unchanged && self.attempts.created == Some(self.revision);
+        self.written = has_created.then_some(self.revision);
+        match (has_created, self.is_canceled) {
+            (false, true) => self.clean_up(Some(self.revision)),
+            (true, true) => self.leave(None),
             (false, false) => self.claim(false),
             (true, false) if self.goal == Goal::Lock && self.is_oldest(response) => self.win(self.header),
             (true, false) => self.look(),
         }
+    }
+
+    fn settle(&mut self) -> Effects {
+        self.request(State::Settling, Request::Txn(self.place.settle()))
+    }
+
+    /// `found` is the create revision of the key. If another call has created it, that call may wait or hold with it.
+    fn clean_up(&mut self, found: Option<i64>) -> Effects {
+        let is_own = found == self.attempts.created;
+        let Some(revision) = found.filter(|_| is_own || self.attempts.is_hidden) else { return self.end(None) };
+        (self.revision, self.written) = (revision, is_own.then_some(revision));
+        self.leave(None)
     }
 
     fn claim(&mut self, has_waited: bool) -> Effects {
@@ -331,18 +417,17 @@ impl Contender {
         let is_busy = has_leader && message == EtcdError::Timeout.message();
         let may_pass = PASSING.iter().any(|error| error.message() == message);
         match &mut self.state {
-            State::Entering if is_busy => {
-                self.may_have_entered = true;
-                self.enter()
-            }
+            State::Entering if is_busy && !self.is_canceled => self.enter(),
             &mut State::Claiming { has_waited } if is_busy && !self.is_canceled => self.claim(has_waited),
             State::Looking if is_busy => self.look(),
             State::Checking if is_busy => self.check(),
             // The client is told at once, but only a response can tell which key must go.
-            State::Entering if self.may_have_entered && may_pass => {
+            State::Entering if self.attempts.may_have_key() => {
                 let was_canceled = std::mem::replace(&mut self.is_canceled, true);
-                Effects { answer: (!was_canceled).then_some(Err(message)), ..self.enter() }
+                Effects { answer: (!was_canceled).then_some(Err(message)), ..self.settle() }
             }
+            State::Settling if may_pass && self.attempts.may_have_key() => self.settle(),
+            State::Settling => self.clean_up(self.attempts.created),
             State::Entering => self.end(Some(Err(message))),
             State::Claiming { .. } if self.is_canceled => self.leave(None),
             // `Campaign` reports a failed wait at once, and `Lock` after it has left.
@@ -367,7 +452,7 @@ impl Contender {
                 return self.leave(None);
             }
             State::Leaving { error } => *error = None,
-            State::Done => {}
+            State::Settling | State::Done => {}
         }
         Effects::default()
     }
@@ -417,9 +502,9 @@ pub fn step_in_cluster(contender: &mut Contender, do_all_claim: bool, input: Inp
     contender.step(input)
 }
 
-/// Whether the request in progress deletes the key.
+/// Whether the request in progress deletes the key, or prepares that.
 pub fn is_leaving(contender: &Contender) -> bool {
-    matches!(contender.state, State::Leaving { .. })
+    matches!(contender.state, State::Settling | State::Leaving { .. })
 }
 
 /// The prefix of all keys in the queue of a name.

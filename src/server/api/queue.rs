@@ -10,11 +10,12 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::generation::Generation;
-use lockstep_core::member::queue::{self, Contender, Goal, Input, Place, Won};
+use lockstep_core::member::queue::{self, Attempts, Contender, Goal, Input, Place, Won};
 use lockstep_proto::etcdserverpb::kv_server::Kv as _;
 use lockstep_proto::etcdserverpb::lease_server::Lease as _;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{self as pb, WatchCreateRequest, WatchRequest, WatchResponse};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::{Code, Request, Status};
@@ -27,6 +28,7 @@ use crate::auth::caller::Caller;
 use crate::auth::users::Proof;
 use crate::connection::limits::Account;
 use crate::node::Node;
+use crate::node::registry::ATTEMPTS;
 use crate::telemetry::traces::calls;
 
 /// TTL of the lease that is granted if the request has no lease.
@@ -55,6 +57,7 @@ pub(super) struct Session {
 struct Call {
     session: Session,
     contender: Contender,
+    attempts: Arc<Mutex<Attempts>>,
     responses: BoxStream<'static, Input>,
     /// A stop ends the wait through this, and then waits until it is dropped.
     dismissal: watch::Receiver<bool>,
@@ -162,8 +165,9 @@ impl Session {
         let begin = if has_own_lease { queue::begin_with_own_lease } else { Contender::begin };
         let (contender, request) = begin(place, goal);
         let mut guard = CancelOnDrop { call: None, runtime: Handle::current() };
-        let (responses, dismissal) = (self.send(request), self.queues.node.lifecycle.watch_dismissal());
-        let call = guard.call.insert(Call { session: self.clone(), contender, responses, dismissal });
+        let (attempts, dismissal) = (Arc::default(), self.queues.node.lifecycle.watch_dismissal());
+        let responses = self.enter(request, &attempts);
+        let call = guard.call.insert(Call { session: self.clone(), contender, attempts, responses, dismissal });
         loop {
             if let Some(answer) = call.advance().await {
                 return answer.map_err(Status::unknown);
@@ -184,6 +188,12 @@ impl Session {
             }
             failure(node, why.message())
         })
+    }
+
+    fn enter(&self, request: queue::Request, attempts: &Arc<Mutex<Attempts>>) -> BoxStream<'static, Input> {
+        let (mut responses, attempts) = (self.send(request), attempts.clone());
+        stream::poll_fn(move |context| ATTEMPTS.sync_scope(attempts.clone(), || responses.poll_next_unpin(context)))
+            .boxed()
     }
 
     fn send(&self, request: queue::Request) -> BoxStream<'static, Input> {
@@ -212,8 +222,8 @@ impl Call {
     }
 
     fn step(&mut self, input: Input) -> Option<Result<Won, String>> {
-        let is_repeated = queue::is_leaving(&self.contender);
-        let was_refused = matches!(&input, Input::Failed { message, .. } if message != EtcdError::Timeout.message());
+        let is_repeated = queue::is_leaving(&self.contender) && matches!(input, Input::Failed { .. });
+        self.contender.learn(&self.attempts.lock());
         let do_all_claim = Generation::ClaimedKeys.is_known_to_all(&self.session.queues.node.membership());
         let effects = queue::step_in_cluster(&mut self.contender, do_all_claim, input);
         match effects.request {
@@ -225,10 +235,8 @@ impl Call {
                 let dismissed = async move { drop(dismissal.wait_for(|is_due| *is_due).await) };
                 self.responses = self.session.send(request).take_until(dismissed).boxed();
             }
-            Some(request) if was_refused => {
-                let session = self.session.clone();
-                let pause = once(tokio::time::sleep(LEAVE_PAUSE));
-                self.responses = pause.flat_map(move |()| session.send(request.clone())).boxed();
+            Some(request) if self.contender.is_entering() => {
+                self.responses = self.session.enter(request, &self.attempts)
             }
             Some(request) => self.responses = self.session.send(request),
             None => {}

@@ -89,6 +89,11 @@ impl Registries {
         (0..self.all.len()).filter(|number| delivered & 1 << number != 0).for_each(|number| self.all[number].wake());
     }
 
+    /// The member has installed a snapshot, so its proposals may have been applied without a reply.
+    pub(super) fn skipped_entries(&self) {
+        self.all.iter().for_each(|registry| registry.skipped_entries());
+    }
+
     /// Ends the requests whose time has passed. One periodic check is cheaper than a timer for each request.
     pub(super) fn expire(&self) {
         self.all.iter().for_each(|registry| registry.expire());

@@ -13,14 +13,15 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use lockstep_core::member::apply::{self, Reply, Response};
 use lockstep_core::member::driver::ConsensusMessage;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::ids;
+use lockstep_core::member::queue::Attempts;
 use lockstep_core::member::raft::{Input, Proposal, ReadRequest};
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::{Clock, Instant};
@@ -41,6 +42,11 @@ thread_local! {
     static HERE: RefCell<Option<Arc<Registry>>> = const { RefCell::new(None) };
 }
 
+tokio::task_local! {
+    /// Set while a call of `Lock` or `Campaign` enters its queue. It gets the replies to its proposals, even late ones.
+    pub(crate) static ATTEMPTS: Arc<Mutex<Attempts>>;
+}
+
 /// The requests of one thread that wait for an answer from the member.
 pub(crate) struct Registry {
     number: u64,
@@ -49,6 +55,8 @@ pub(crate) struct Registry {
     next: AtomicU64,
     requests: Waiting<Response>,
     reads: Waiting<Granted>,
+    /// The open proposals of each call that has set [`ATTEMPTS`].
+    followed: Mutex<HashMap<u64, Weak<Mutex<Attempts>>>>,
     submitted: Batch<ConsensusMessage>,
     mailbox: Mailbox,
     clock: RealClock,
@@ -110,6 +118,7 @@ impl Registry {
             next: AtomicU64::new(1),
             requests: Mutex::default(),
             reads: Mutex::default(),
+            followed: Mutex::default(),
             submitted: Batch::new(),
             mailbox,
             clock,
@@ -158,6 +167,10 @@ impl Registry {
 
     /// Submits a proposal, and waits until it is applied or the time `until` has passed.
     pub(crate) async fn propose(&self, id: u64, proposal: Proposal, until: Instant) -> Result<Response> {
+        let _ = ATTEMPTS.try_with(|attempts| {
+            attempts.lock().proposed(id);
+            self.followed.lock().insert(id, Arc::downgrade(attempts));
+        });
         let mut wait = Wait::new(&self.requests, id, until);
         wait.leaves_entry = until != Instant(u64::MAX);
         self.submit(ConsensusMessage::Input(Input::Propose(proposal)));
@@ -243,6 +256,12 @@ impl Registry {
         let now = self.clock.now();
         expire(&mut self.requests.lock(), now);
         expire(&mut self.reads.lock(), now);
+        self.followed.lock().retain(|id, call| call.upgrade().is_some_and(|attempts| attempts.lock().is_open(*id)));
+    }
+
+    /// The member has installed a snapshot in place of entries.
+    pub(super) fn skipped_entries(&self) {
+        self.followed.lock().values().filter_map(Weak::upgrade).for_each(|attempts| attempts.lock().skipped_entries());
     }
 
     fn submit(&self, message: ConsensusMessage) {
@@ -258,8 +277,11 @@ impl Registry {
         // answer is dropped.
         match answers {
             Answers::Replies(replies) => {
-                let mut waiting = self.requests.lock();
+                let (mut waiting, followed) = (self.requests.lock(), self.followed.lock());
                 for reply in replies {
+                    if let Some(attempts) = followed.get(&reply.id).and_then(Weak::upgrade) {
+                        attempts.lock().answered(reply.id, &reply.result);
+                    }
                     if let Some(entry) = waiting.remove(&reply.id) {
                         let _ = entry.sender.send(reply.result);
                     }

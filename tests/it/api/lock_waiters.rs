@@ -2,7 +2,7 @@
 
 use std::thread::JoinHandle;
 
-use lockstep::proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest};
+use lockstep::proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, PutRequest};
 use lockstep::proto::v3lockpb::LockRequest;
 use prost::Message;
 use tonic::{Code, Status};
@@ -39,6 +39,25 @@ fn a_clean_stop_lets_waiters_leave() {
     let codes = waiters.map(|call| call.join().expect("a call").expect_err("the member has stopped").code());
     assert_eq!(codes, [Code::Unavailable; 2]);
     assert_eq!([1, 2, 3].map(|lease| has_key(&cluster, other, lease)), [true, false, false]);
+}
+
+/// The keys are committed after their calls have failed, and were the oldest ones for as long as their leases lived.
+#[test]
+fn calls_that_fail_in_an_outage_leave_no_key() {
+    let mut cluster = Cluster::lockstep(3, &[]);
+    let leader = cluster.leader();
+    let client = cluster.client(leader);
+    (1..=2).for_each(|id| drop(client.lease_grant(LeaseGrantRequest { id, ttl: 3_600 }).expect("a lease")));
+    (1..=2).for_each(|nth| cluster.members[(leader + nth) % 3].kill());
+    let calls = [(LOCK, 1), (CAMPAIGN, 2)].map(|(path, lease)| {
+        let (client, request) = (cluster.client(leader), LockRequest { name: "job".into(), lease }.encode_to_vec());
+        std::thread::spawn(move || client.call_raw(path, &request, 1).map(drop))
+    });
+    calls.into_iter().for_each(|call| drop(call.join().expect("a call").expect_err("there is no quorum")));
+    cluster.members[(leader + 1) % 3].spawn();
+    let put = PutRequest { key: "later".into(), ..Default::default() };
+    eventually("the quorum is back", || client.put(put.clone()));
+    eventually("the keys are gone", || !has_key(&cluster, leader, 1) && !has_key(&cluster, leader, 2));
 }
 
 /// The first call's member is paused while the client wins at another member, and is then stopped.

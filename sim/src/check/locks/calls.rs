@@ -6,13 +6,14 @@
 //! * **A key that has won goes only by a client's request or with its lease.** Otherwise there would be two holders.
 //! * **A call that gives up leaves the queue,** and repeats that after a timeout. Its key stays only if another request
 //!   has written it since, or if the call has found it as the oldest, so that an earlier call may hold the lock.
+//! * **An unknown outcome is no failure.** That also holds for a key which a txn creates after its timeout.
 //! * **A winner** has the key with which it has entered, and its value was proclaimed.
 //! * **The wait ends** when the older keys are gone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::ops::revision_of;
+use lockstep_core::member::ops::{first_pair, revision_of};
 use lockstep_core::member::queue::{Effects, Input, Request};
 use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb::{TxnResponse, request_op, response_op};
@@ -30,6 +31,7 @@ const WAKE_US: u64 = 2_000_000;
 pub(super) struct Calls {
     /// By the number of the operation.
     open: BTreeMap<u64, Call>,
+    ended: BTreeSet<u64>,
     /// By the create revisions of keys: whether a call has won with the key, or has deleted it.
     fates: BTreeMap<i64, Fate>,
     health: Health,
@@ -83,6 +85,13 @@ impl Calls {
             Seen::Within { member, fact: Fact::CallBegins { number, ask } } => {
                 self.open.insert(*number, Call::new(*member, ask));
             }
+            Seen::Within { fact: Fact::CallCreates { number, revision }, .. } => {
+                if self.ended.contains(number) {
+                    let story = format!("the call has ended, and then creates its key at revision {revision}");
+                    return object_naming("key is left in the queue", story, &[*number]);
+                }
+                self.open.entry(*number).and_modify(|it| (it.since, it.written) = (Some(*revision), Some(*revision)));
+            }
             Seen::Within { fact: Fact::CallSteps { number, input, effects, is_done }, .. } => {
                 let Some(mut call) = self.open.remove(number) else { return Ok(()) };
                 let header = match input {
@@ -100,6 +109,7 @@ impl Calls {
                 if let Err(place) = judged.and_then(|()| self.note_fate(&call, input, effects)) {
                     return object_naming(place, format!("{call:?} hears {input:?}, and does {effects:?}"), &[*number]);
                 }
+                self.ended.extend(is_done.then_some(*number));
                 self.open.extend((!is_done).then_some((*number, call)));
             }
             Seen::Queued { member, .. } => return self.waits(now_us, *member, rooms),
@@ -161,9 +171,14 @@ impl Call {
             Input::Txn(response) if self.doing == Doing::Entering => {
                 let own = room.there(revision_of(&response.header)).find(|own| own.key == key);
                 self.since = Some(own.ok_or("entered without a key")?.from);
-                self.written = self.since.filter(|_| response.succeeded);
+                self.written = self.since.filter(|_| response.succeeded || self.written == self.since);
             }
             Input::Txn(response) if self.doing == Doing::Leaving => {
+                // A snapshot may have hidden that the call has created the key which it now finds.
+                if let Some(found) = first_pair(response.responses.first()) {
+                    self.since = Some(found.create_revision);
+                    self.written = self.written.filter(|written| *written == found.create_revision);
+                }
                 if has_deleted(response) {
                     return room.stamped(self.since.unwrap_or(0), revision_of(&response.header), true);
                 }
@@ -199,7 +214,9 @@ impl Call {
         let has_value = |wanted: &String| own.is_some_and(|own| own.values.iter().any(|(_, value)| value == wanted));
         let may_end = match input {
             Input::Canceled => false,
-            Input::Failed { message, .. } if self.doing == Doing::Leaving => message != EtcdError::Timeout.message(),
+            Input::Failed { message, .. } if self.doing == Doing::Leaving => {
+                message != EtcdError::Timeout.message() || self.since.is_none()
+            }
             _ => !self.owes_key(room),
         };
         match (&effects.answer, &self.ask) {

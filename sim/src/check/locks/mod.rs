@@ -14,8 +14,8 @@
 //! The checker sees the rows of each revision, not what clients believe. A client may still believe that it holds
 //! the lock when its key is gone. This is why writes are fenced.
 //!
-//! A call fails or deletes its key only for a cause, never deletes a key that has won, and its wait ends. A waiter
-//! that has failed keeps no key.
+//! A call fails or deletes its key only for a cause, never deletes a key that has won, and its wait ends. A call
+//! that has failed keeps no key, even if its txn is applied after the timeout.
 
 mod calls;
 

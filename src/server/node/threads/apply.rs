@@ -108,7 +108,10 @@ impl ApplyThread {
                         passages.applied(replies, started);
                     }
                 }
-                Output::Clients(Notice::Installed(_)) => self.compacting_since = None,
+                Output::Clients(Notice::Installed(_)) => {
+                    self.compacting_since = None;
+                    self.wires.node.registries.skipped_entries();
+                }
                 Output::Clients(Notice::Publish { view, .. }) => {
                     has_published = true;
                     if view.compact_rev() > self.compact_rev {
