@@ -26,6 +26,17 @@ fn interrupted(scenario: &str, event: &str, act: &str) -> String {
     played(&format!("{scenario}\n{:.3}s operator {act}", at_s + 0.001))
 }
 
+/// The time and the machine of the first line after `since_ms` that has this `event`.
+#[track_caller]
+fn first_after(trace: &str, since_ms: u64, event: &str) -> (u64, u64) {
+    let parse = |line: &str| {
+        let mut words = line.split_whitespace();
+        Some(((words.next()?.parse::<f64>().ok()? * 1_000.0).round() as u64, words.next()?.parse().ok()?))
+    };
+    let found = trace.lines().filter(|line| line.contains(event)).filter_map(parse).find(|it| it.0 > since_ms);
+    found.unwrap_or_else(|| panic!("no {event:?} after {since_ms} ms in\n{trace}"))
+}
+
 #[test]
 fn files_stay_beside_another_history() {
     check("4s save 1; 5s restore 1,2 from 1; 9s damage-log 3", "the files are of history");
@@ -104,11 +115,50 @@ fn a_replacement_is_finished_although_the_volume_returns_in_its_middle() {
 
 /// Two replacements compete for the one place of a learner, so the sponsor of 4 fails after the removal.
 #[test]
-fn a_volume_that_returns_without_a_successor_stays_out() {
-    let head = "members 5\nuntil 28s\ndefaults server\nknob auto_rejoin 1\nknob spares 4\nknob replay_seed 43091";
+fn a_volume_that_returns_without_a_successor_rejoins() {
+    let head = "members 5\nuntil 34s\ndefaults server\nknob auto_rejoin 1\nknob spares 4\nknob replay_seed 43091";
     let acts = lines_of("3s wipe 1; 3.419s unmount 4");
     let trace = interrupted(&format!("{head}\n{acts}"), "its change has failed", "mount 4");
-    assert!(trace.contains("4 exits: it was removed"), "{trace}");
+    assert!(trace.contains("4 puts its files aside"), "{trace}");
+}
+
+/// The volume returns before the removal is applied everywhere, or long after it.
+#[test]
+fn a_member_rejoins_although_its_sponsor_crashes_after_the_removal() {
+    let head = "members 3\nuntil 36s\ndefaults server\nknob spares 4\nknob auto_rejoin 1\n8s operator unmount 2";
+    let (at_ms, sponsor) = first_after(&played(head), 8_000, "proposes ConfChangeRemoveNode");
+    for wait_ms in [160, 1_960] {
+        let acts = lines_of(&format!("{}ms crash {sponsor}; {}ms mount 2", at_ms + 20, at_ms + wait_ms));
+        first_after(&played(&format!("{head}\n{acts}")), 30_000, " 2 acknowledges write");
+    }
+}
+
+/// Two volumes are missing, and the third member starts just as the empty ones elect a leader. It took that leader's
+/// entries for a proof of lost writes, and never started again.
+#[test]
+fn an_empty_leader_stops_no_member_with_data() {
+    for seed in 4..=7 {
+        let head = format!("members 3\nuntil 15s\ndefaults server\nknob replay_seed {seed}\n");
+        let head = head + &lines_of("4s stop 1; 4s unmount 2,3");
+        let (elected_ms, _) = first_after(&played(&head), 4_000, "has published itself");
+        for start_ms in (elected_ms - 80..=elected_ms).step_by(10) {
+            let acts = lines_of(&format!("{start_ms}ms start 1; 10s stop 3; 10s mount 2"));
+            first_after(&played(&format!("{head}{acts}")), 11_000, " 1 acknowledges write");
+        }
+    }
+}
+
+/// The third member is killed before its store has the publications of the first restore.
+#[test]
+fn a_second_restore_of_one_file_outlasts_a_former_member_whose_store_is_behind() {
+    let head =
+        "members 3\nuntil 10s\ndefaults server\nknob spares 4\nknob strict_reconfig 0\nknob replay_seed 473593\n";
+    let head = head.to_owned() + &lines_of("2.25s save 3; 2.25s restore 3,1,2 from 3");
+    let (published_ms, _) = first_after(&played(&head), 2_250, "has published itself");
+    let (killed_ms, again_ms) = (published_ms + 190, published_ms + 370);
+    let acts = format!("{killed_ms}ms unmount 2; {again_ms}ms restore 3 from 3; {again_ms}ms mount 2");
+    let trace = played(&format!("{head}{}", lines_of(&format!("{acts}; {again_ms}ms restore 1 from 3"))));
+    first_after(&trace, again_ms, " 1 has published itself");
 }
 
 #[test]

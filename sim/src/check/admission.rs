@@ -71,8 +71,8 @@ fn is_safe(local: u64, ChangeCheck { change, membership, connected_ms, progress,
     match **change {
         Change::Add { ref member, .. } if voters <= 1 => member.is_learner || started == 1,
         Change::Add { ref member, .. } => (member.is_learner || 2 * started > voters + 1) && 2 * healthy > voters + 1,
-        Change::Remove { id } if membership.learners().any(|learner| learner.id == id) => true,
-        Change::Remove { id } => {
+        Change::Remove { id } | Change::Vacate { id } if membership.learners().any(|learner| learner.id == id) => true,
+        Change::Remove { id } | Change::Vacate { id } => {
             let is_away = id != local && !connected_ms.contains_key(&id);
             2 * count(&|voter| voter.id != id && voter.is_started()) > count(&|voter| voter.id != id)
                 && (is_away || 2 * healthy > voters + 1)

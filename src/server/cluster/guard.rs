@@ -38,12 +38,19 @@ pub(crate) struct GuardDriver {
 }
 
 impl GuardDriver {
-    pub(crate) fn new(guard: Guard, files: Files, node: Arc<Node>, clock: RealClock, fatal: Fatal) -> Arc<GuardDriver> {
+    pub(crate) fn new(
+        guard: Guard,
+        border: Border,
+        files: Files,
+        node: Arc<Node>,
+        clock: RealClock,
+        fatal: Fatal,
+    ) -> Arc<GuardDriver> {
         let is_open = AtomicBool::new(guard.is_open());
         Arc::new(GuardDriver {
             guard: Mutex::new(guard),
             is_open,
-            border: Mutex::new(Border::new(files.clone())),
+            border: Mutex::new(border),
             files,
             node,
             clock,
@@ -82,6 +89,16 @@ impl GuardDriver {
 
     pub(crate) fn answered(&self, peer: u64, theirs: Option<&Claim>) -> Claim {
         self.border.lock().answered(&self.guard.lock(), &self.node.status(), &self.node.membership(), peer, theirs)
+    }
+
+    /// See [`Border::refuses`]. Without a direct link to the sender, its claim cannot be renewed, and does not count.
+    pub(crate) fn refuses(&self, message: &Message) -> bool {
+        self.border.lock().refuses(message, || self.node.status()) && self.node.cluster.via(message.from()).is_none()
+    }
+
+    /// See [`Border::is_awaited`].
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.border.lock().is_awaited()
     }
 
     pub(crate) fn stranger_called(&self, peer: u64, theirs: &Claim) {

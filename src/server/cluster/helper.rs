@@ -206,7 +206,7 @@ impl RepairService {
                 Decision::Say(verdict) => return Ok(verdict),
                 Decision::Change(change) => change,
             };
-            let is_removal = matches!(change, Change::Remove { .. });
+            let is_removal = matches!(change, Change::Vacate { .. });
             let what = format!(
                 "{} member {:x} for {}",
                 if is_removal { "remove" } else { "add" },

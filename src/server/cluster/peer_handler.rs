@@ -2,7 +2,7 @@
 //! transport's list of peers follows the cluster's membership.
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use lockstep_core::ETCD_VERSION;
@@ -17,6 +17,7 @@ use lockstep_core::mvcc::read::Revision;
 use lockstep_core::ports::network::{Links, Network};
 use lockstep_core::wal::{self, MAX_DATA_BYTES};
 use lockstep_proto::raftpb;
+use parking_lot::Mutex;
 
 use super::guard::GuardDriver;
 use super::reconfigure::Reconfigure;
@@ -39,8 +40,11 @@ pub(crate) struct PeerHandler {
     pub guard: Arc<GuardDriver>,
     snapshots: Arc<Snapshots>,
     stop_diverged: Fatal,
+    /// When a refused message has last made this member ask its peers for their claims.
+    reviewed_at: Mutex<Option<Instant>>,
 }
 
+const REVIEW_PAUSE: Duration = Duration::from_millis(250);
 /// The time limit for a peer to return its version.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -53,7 +57,7 @@ impl PeerHandler {
         stop_diverged: Fatal,
     ) -> PeerHandler {
         let (node, reconfigure) = (std::sync::OnceLock::new(), std::sync::OnceLock::new());
-        PeerHandler { mailbox, node, log, reconfigure, guard, snapshots, stop_diverged }
+        PeerHandler { mailbox, node, log, reconfigure, guard, snapshots, stop_diverged, reviewed_at: Mutex::new(None) }
     }
 
     pub(crate) fn set_node(&self, node: Arc<Node>) {
@@ -66,6 +70,21 @@ impl PeerHandler {
 
     fn membership(&self) -> Arc<Membership> {
         self.node.get().map(|node| node.membership()).unwrap_or_default()
+    }
+
+    /// Whether a message may go on to the guard.
+    fn accepts(&self, message: &raftpb::Message) -> bool {
+        if !self.guard.refuses(message) {
+            return fits_into_log(message);
+        }
+        let mut reviewed_at = self.reviewed_at.lock();
+        if reviewed_at.is_none_or(|at| at.elapsed() >= REVIEW_PAUSE)
+            && let Some(reconfigure) = self.reconfigure.get().and_then(Weak::upgrade)
+        {
+            *reviewed_at = Some(Instant::now());
+            reconfigure.transport.review_peers();
+        }
+        false
     }
 
     /// Whether a member is an etcd that keeps keys of the v2 API. A later etcd stops for good when it receives any. A
@@ -110,7 +129,7 @@ fn fits_into_log(message: &raftpb::Message) -> bool {
 
 impl peer::Handler for PeerHandler {
     fn message(&self, message: raftpb::Message) {
-        if fits_into_log(&message)
+        if self.accepts(&message)
             && let Some(message) = self.guard.admit_one(message)
         {
             self.mailbox.consensus(Input::Message(Box::new(message)));
@@ -118,7 +137,7 @@ impl peer::Handler for PeerHandler {
     }
 
     fn messages(&self, mut messages: Vec<raftpb::Message>) {
-        messages.retain(fits_into_log);
+        messages.retain(|message| self.accepts(message));
         let admitted = self.guard.admit(messages).into_iter();
         self.mailbox.step(admitted.map(|message| Input::Message(Box::new(message))).collect());
     }
@@ -181,6 +200,9 @@ impl peer::Handler for PeerHandler {
 
     fn snapshot(&self, message: raftpb::Message, body: peer::Chunks) -> peer::Taking<'_> {
         Box::pin(async move {
+            if !self.accepts(&message) {
+                return Err("the sender has not shown that it has this member's history".into());
+            }
             let Some(message) = self.guard.admit_one(message) else {
                 return Err("refusing raft messages until a peer confirms that this member never ran before".into());
             };

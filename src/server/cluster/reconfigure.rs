@@ -236,7 +236,7 @@ impl Reconfigure {
 
     pub(super) async fn change_as(&self, change: Change, adds_replica: bool) -> Members {
         let checked = self.check(|mut checks| {
-            if let Change::Remove { id } = change {
+            if let Change::Remove { id } | Change::Vacate { id } = change {
                 let voters = Vec::from_iter(checks.membership.voters().map(|voter| voter.id));
                 let stranded = self.transport.stranded_without(id, &voters);
                 checks.connected_ms.retain(|peer, _| !stranded.contains(peer));

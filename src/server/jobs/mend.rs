@@ -121,8 +121,12 @@ pub(crate) async fn keep_notes(node: Arc<Node>, files: Files, has_force_flag: bo
 }
 
 /// `--auto-rejoin`, for a member that finds itself removed. Does not return if its directory is only an old copy.
-pub(crate) async fn rejoin_if_superseded(node: &Node, restart: &Restart) {
+/// `is_awaited` is what its peers have told.
+pub(crate) async fn rejoin_if_superseded(node: &Node, is_awaited: bool, restart: &Restart) {
     let membership = node.membership();
+    if is_awaited || membership.is_awaited(node.member_id) {
+        return restart(Cause::OldCopy(None), "this member began to rejoin while it lacked this data directory");
+    }
     let Some(own) = membership.member(node.member_id) else { return };
     let others = membership.members().filter(|peer| *peer != own);
     let heard = join_all(others.map(|peer| listen_to(&node.dialer, &peer.peer_urls)));

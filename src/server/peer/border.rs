@@ -32,8 +32,8 @@ impl Transport {
         recent.map(|(id, (history, _))| (*id, *history)).collect()
     }
 
-    /// This member's history has changed, so open streams may lead to strangers. These lose their streams, and close
-    /// their own after the next dial.
+    /// Asks all peers for their claims, as after a change of this member's history, when open streams may lead to
+    /// strangers. These lose their streams, and close their own after the next dial.
     pub(crate) fn review_peers(&self) {
         for peer in self.shared.peers.read().values() {
             let shared = self.shared.clone();
@@ -68,8 +68,8 @@ impl Shared {
         let claims = own.zip(claim_in(request).filter(|_| self.is_of_cluster(request)));
         // A peer calls when its history changes, while its open streams bring no new answer.
         if let Some((own, theirs)) = &claims
-            && own.history.is_unknown()
-            && self.peer(from).is_some()
+            && !own.history.is_pending()
+            && (self.peer(from).is_some() || matches!(own.peer, Known::Started | Known::Unstarted))
         {
             self.handler.answered(from, Some(theirs));
         }

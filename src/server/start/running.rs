@@ -11,6 +11,7 @@ use lockstep_core::member::driver::{Failover, Stages};
 use lockstep_core::member::fair;
 use lockstep_core::member::leaderless::STREAM_ELECTIONS;
 use lockstep_core::member::lease::min_ttl_s;
+use lockstep_core::member::membership::border::Border;
 use lockstep_core::member::membership::guard::{Guard, Local};
 use lockstep_core::member::membership::version::Version;
 use lockstep_core::member::nonce::Nonce;
@@ -180,6 +181,7 @@ impl Running {
         let local = Local { member_id: node.member_id, cluster_id: node.cluster_id };
         let guard = GuardDriver::new(
             Guard::new(local, &status, !remotes.is_empty()),
+            Border::new(files.clone()).with_log(&log, applier.applied(), applier.membership()),
             files.clone(),
             node.clone(),
             clock,

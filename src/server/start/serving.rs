@@ -160,7 +160,7 @@ impl<'a> Serving<'a> {
                 note_left_out(member.files.clone()).await;
             } else if let Some(restart) = member.restart.as_ref().filter(|_| self.config.auto_rejoin) {
                 self.incarnation.rejoin_if_new(restart);
-                mend::rejoin_if_superseded(node, restart).await;
+                mend::rejoin_if_superseded(node, member.peers.guard.is_awaited(), restart).await;
             }
         }
         // Former members that return after a recovery could elect a leader among themselves, and acknowledge writes.

@@ -294,7 +294,7 @@ impl Rejoin {
             let (peer, now_ms) = (&mut self.peers[at], self.now_ms);
             peer.helper.changed(Instant(now_ms), applicant, &change);
             match change {
-                Change::Remove { .. } => peer.clear_ms = peer.clear_ms.max(now_ms) + TEN_MINUTES_MS,
+                Change::Vacate { .. } => peer.clear_ms = peer.clear_ms.max(now_ms) + TEN_MINUTES_MS,
                 // A process that has not heard of its role loses it, and no peer then lists that role.
                 _ if self.is_lasting == applicant.stays_learner => {}
                 _ => {
@@ -330,7 +330,7 @@ impl Rejoin {
             Decision::Say(Verdict::Refused(_)) => "refuse",
             Decision::Say(Verdict::PutAside) => "aside",
             Decision::Say(Verdict::Enter(_)) => "enter",
-            Decision::Change(Change::Remove { id }) if listed.as_ref().is_some_and(|own| own.id == id) => "remove",
+            Decision::Change(Change::Vacate { id }) if listed.as_ref().is_some_and(|own| own.id == id) => "remove",
             Decision::Change(Change::Add { member, max_learners: Some(1) }) if member.is_learner => "add",
             other => panic!("{other:?}"),
         };

@@ -56,7 +56,6 @@ impl Fleet {
                 let mut volume = host.unmounted.take().ok_or("it is mounted")?;
                 volume.truth.is_rolled_back |= self.ledger.continues(&self.hosts[&at].volume.truth, &volume.truth);
                 *self.idle_volume(at) = volume;
-                self.judge(at, |ledger, truth| ledger.returns(truth));
             }
             Verb::Image => host.image = Some(host.volume.copy()),
             Verb::RollBack => {
@@ -64,7 +63,6 @@ impl Fleet {
                 volume.disk.crash(Loss::Everything, &mut |_| 0);
                 volume.truth.is_rolled_back = true;
                 *self.idle_volume(at) = volume;
-                self.judge(at, |ledger, truth| ledger.returns(truth));
                 self.reverted = self.all_reverted(at).unwrap_or_default();
             }
             Verb::Clone => {

@@ -99,7 +99,7 @@ impl Fleet {
 
     fn give_up(&mut self, at: u64, reason: &str) {
         let _ = record_stop(self.flags(), &self.hosts[&at].files(), Cause::Diverged, reason);
-        self.judge(at, |ledger, truth| ledger.diverges(truth, &truth.past.clone()));
+        self.judge(at, |ledger, truth| ledger.diverges(truth));
         self.exit(at, reason);
     }
 }

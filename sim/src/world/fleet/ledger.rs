@@ -199,10 +199,9 @@ impl Ledger {
         truth.is_shown_old &= !(is_shared || self.has_amnesia(&truth.past));
     }
 
-    /// The member stops because this leader has other entries. Only a real loss excuses it from serving.
-    pub(super) fn diverges(&mut self, truth: &mut Truth, leader: &Past) {
-        // A second cluster has no history until its first commit, so nothing keeps its leader away.
-        truth.is_diverged = self.has_amnesia(&truth.past) || *leader == Past::Empty && truth.past != Past::Empty;
+    /// The member stops because its leader has other entries. Only a real loss excuses it from serving.
+    pub(super) fn diverges(&mut self, truth: &mut Truth) {
+        truth.is_diverged = self.has_amnesia(&truth.past);
     }
 
     pub(super) fn votes(&mut self, truth: &mut Truth) {
@@ -354,15 +353,6 @@ impl Ledger {
         unseated.extend(members.iter().filter(|member| member.id == change.id() && !member.is_learner).map(home));
         if is_outsider {
             self.object("an outsider becomes a member", "adds a member whose flags describe another cluster");
-        }
-    }
-
-    /// A former volume is back. If its member is removed and has no successor, it cannot tell that a sponsor has done
-    /// that: a limit of the fault model.
-    pub(super) fn returns(&mut self, truth: &Truth) {
-        let at = self.at;
-        if let Some(lineage) = self.lineage(&truth.past).filter(|it| it.members.1.iter().all(|it| home(it) != at)) {
-            lineage.unseated.remove(&at);
         }
     }
 

@@ -87,6 +87,11 @@ impl Fleet {
         {
             return None;
         }
+        if let guard::Input::Message(message) = &input
+            && running.border.refuses(message, || running.status())
+        {
+            return self.call(at, self.homes[&message.from()], message.from());
+        }
         for effect in running.guard.step(now, running.member.membership()?, input) {
             match effect {
                 Effect::Deliver(message) => self.deliver(at, message)?,
@@ -153,7 +158,12 @@ impl Fleet {
         let is_gone = theirs.peer == Known::Removed
             && if is_refused { shown.obeys_removal(Some(&theirs)) } else { called.status().leader != local.member_id };
         let is_taken = !is_refused && !is_gone && called.local.member_id == id;
-        if theirs.is_second_cluster(called.membership(), &shown) {
+        let is_second_cluster = theirs.is_second_cluster(called.membership(), &shown);
+        if theirs.history.is_named() && matches!(theirs.peer, Known::Started | Known::Unstarted) {
+            let Running { border, guard, member, .. } = self.running_mut(to)?;
+            border.answered(guard, &member.status()?, member.membership()?, local.member_id, Some(&shown));
+        }
+        if is_second_cluster {
             self.exclude(to, "it has bootstrapped a second cluster");
         }
         let Running { border, guard, member, is_left_out, .. } = self.running_mut(from)?;

@@ -78,8 +78,8 @@ impl Fleet {
         if let Some(cause) = cause {
             let _ = record_stop(self.flags(), &self.hosts[&at].files(), cause, reason);
         }
-        if let Some(leader) = self.running(at).filter(|_| cause == Some(Cause::Diverged)).map(|it| it.leader.clone()) {
-            self.judge(at, |ledger, truth| ledger.diverges(truth, &leader));
+        if cause == Some(Cause::Diverged) {
+            self.judge(at, |ledger, truth| ledger.diverges(truth));
         }
         let is_old_copy = matches!(cause, Some(Cause::OldCopy(_)));
         sometimes!(is_old_copy, "judged: fleet's old copy stays out");
@@ -92,12 +92,16 @@ impl Fleet {
         let running = self.running(at)?;
         let (local, membership) = (running.local, running.membership());
         let heard = Vec::from_iter(membership.members().map(|peer| self.listen(at, home(peer))));
+        let is_superseded =
+            |own| heard.iter().any(|heard| rejoin::is_superseded(local.cluster_id, membership.history(), own, heard));
+        let is_awaited = running.border.is_awaited() || membership.is_awaited(local.member_id);
         if running.is_left_out {
             let _ = self.hosts[&at].files().set_left_out();
-        } else if let Some(own) = membership.member(local.member_id).filter(|_| self.flags().auto_rejoin)
-            && heard.iter().any(|heard| rejoin::is_superseded(local.cluster_id, membership.history(), own, heard))
+        } else if self.flags().auto_rejoin
+            && (is_awaited || membership.member(local.member_id).is_some_and(is_superseded))
         {
-            let _ = record_stop(self.flags(), &self.hosts[&at].files(), Cause::OldCopy(None), "it has a successor");
+            let _ =
+                record_stop(self.flags(), &self.hosts[&at].files(), Cause::OldCopy(None), "a sponsor has removed it");
         }
         self.exit(at, "it was removed");
         Some(())

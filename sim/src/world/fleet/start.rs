@@ -281,6 +281,9 @@ impl Fleet {
         }
         let status = member.status().expect("it has booted");
         let has_force_flag = self.hosts[&at].forces;
+        let (log, membership) = member.log_reader().zip(member.membership()).expect("it has booted");
+        let applied = member.view().expect("it has booted").applied_index();
+        let border = Border::new(files.clone()).with_log(&log, applied, membership);
         self.host(at).process = Process::Running(Box::new(Running {
             member,
             local,
@@ -288,7 +291,7 @@ impl Fleet {
             has_force_flag,
             guard: Guard::new(local, &status, joins),
             guard_wakes: None,
-            border: Border::new(files.clone()),
+            border,
             helper: Helper::new(local.member_id, self.flags()),
             hearing: None,
             streams: Default::default(),

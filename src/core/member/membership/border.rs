@@ -12,11 +12,17 @@
 //! * One has run without an identity, but the other, whose history began with one, lists it as never started. This
 //!   shows a directory of an earlier release beside a restored cluster.
 //!
+//! A second cluster has no identity until its first commit. So a member that has one [refuses](Border::refuses) a leader
+//! that claims none, unless it has voted for that leader.
+//!
 //! Until its history has a seal, a restored member keeps the peers that it has refused in `member/former.json`. It asks
 //! for no repair while it has such peers, or no entry: it must be restored again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use lockstep_proto::etcdserverpb::InternalRaftRequest;
+use lockstep_proto::raftpb::{EntryType, Message, MessageType};
+use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use super::Membership;
@@ -24,6 +30,10 @@ use super::guard::Guard;
 use super::history::History;
 use crate::member::raft::Status;
 use crate::member::repair::files::Files;
+use crate::wal;
+
+/// The log is searched for publications in chunks of this size.
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// What a member tells one peer about itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,9 +46,11 @@ pub struct Claim {
     pub has_run: bool,
     pub has_leader: bool,
     pub peer: Known,
+    /// A sponsor has removed the peer, and has not added its successor yet.
+    pub is_peer_awaited: bool,
 }
 
-/// What a member's store says about the peer's ID.
+/// What a member's store and log say about the peer's ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Known {
@@ -60,6 +72,11 @@ pub struct Border {
     former: BTreeMap<u64, History>,
     /// The last answer of each peer.
     answers: BTreeMap<u64, Option<Claim>>,
+    /// The members whose publications were in the log at boot, but not in the store, which a crash sets back.
+    logged: BTreeSet<u64>,
+    /// The peers whose last answer has not shown the identity that this member had then.
+    unproven: BTreeSet<u64>,
+    is_awaited: bool,
 }
 
 impl Claim {
@@ -109,7 +126,32 @@ impl Claim {
 
 impl Border {
     pub fn new(files: Files) -> Border {
-        Border { noted: files.history().unwrap_or_default(), former: files.former(), answers: BTreeMap::new(), files }
+        Border {
+            noted: files.history().unwrap_or_default(),
+            former: files.former(),
+            answers: BTreeMap::new(),
+            logged: BTreeSet::new(),
+            unproven: BTreeSet::new(),
+            is_awaited: false,
+            files,
+        }
+    }
+
+    /// Call this at boot, with the membership of the store and its applied index. A publication proves a start even if
+    /// it is not known to be committed. Reads the log only if a member seems to have never run.
+    pub fn with_log(mut self, log: &wal::Reader, applied: u64, membership: &Membership) -> Border {
+        let is_complete = membership.members().all(|member| membership.has_run(member.id));
+        let (mut next, end) = (log.first_index().max(applied + 1), log.last_index() + 1);
+        while !is_complete
+            && next < end
+            && let Ok(entries) = log.read(next, end, CHUNK_BYTES)
+        {
+            next += entries.len() as u64;
+            let normal = entries.into_iter().filter(|entry| entry.r#type() == EntryType::EntryNormal);
+            let requests = normal.filter_map(|entry| InternalRaftRequest::decode(entry.data?).ok());
+            self.logged.extend(requests.filter_map(|request| Some(request.cluster_member_attr_set?.member_id)));
+        }
+        self
     }
 
     pub fn claim(&self, guard: &Guard, status: &Status, membership: &Membership, peer: u64) -> Claim {
@@ -122,12 +164,36 @@ impl Border {
             has_run: membership.has_run(status.id),
             has_leader: status.leader != 0,
             peer: match membership.member(peer) {
-                Some(_) if membership.has_run(peer) => Known::Started,
+                Some(_) if membership.has_run(peer) || self.logged.contains(&peer) => Known::Started,
                 Some(_) => Known::Unstarted,
                 None if membership.is_removed(peer) => Known::Removed,
                 None => Known::Unlisted,
             },
+            is_peer_awaited: membership.is_awaited(peer),
         }
+    }
+
+    /// Whether this member drops a message, because its sender may lead another cluster. The host then asks that peer
+    /// for its claim again, which may be outdated.
+    ///
+    /// A member of this history can win an election before it has applied the identity, and need this member for its
+    /// first commit. Its log has all that this member has committed, so it gets the vote, and is then followed.
+    pub fn refuses(&self, message: &Message, status: impl FnOnce() -> Status) -> bool {
+        use MessageType::{MsgApp, MsgHeartbeat, MsgPreVote, MsgSnap, MsgVote};
+        if !self.unproven.contains(&message.from()) {
+            return false;
+        }
+        let status = status();
+        match message.r#type() {
+            MsgPreVote | MsgVote => message.index() < status.commit,
+            MsgApp | MsgHeartbeat | MsgSnap => (status.term, status.vote) != (message.term(), message.from()),
+            _ => false,
+        }
+    }
+
+    /// Whether a peer of this history has told that a sponsor has removed this member, which has no successor yet.
+    pub fn is_awaited(&self) -> bool {
+        self.is_awaited
     }
 
     /// Whether a member whose guard is closed drops this peer's messages. Empty initial members must not elect each
@@ -156,6 +222,12 @@ impl Border {
             self.former.remove(&peer);
         }
         let own = self.claim(guard, status, membership, peer);
+        let is_unproven = |theirs: &Claim| own.is_stranger_to(theirs) || !theirs.history.is_named() && !theirs.has_run;
+        match own.history.is_named() && theirs.is_some_and(is_unproven) {
+            true => self.unproven.insert(peer),
+            false => self.unproven.remove(&peer),
+        };
+        self.is_awaited |= theirs.is_some_and(|theirs| theirs.is_peer_awaited && !own.is_stranger_to(theirs));
         match theirs.filter(|theirs| own.is_unused && own.is_stranger_to(theirs)) {
             Some(theirs) => self.former.insert(peer, theirs.history),
             None => self.former.remove(&peer),

@@ -70,6 +70,11 @@ pub struct ChangeContext {
 /// The maximal number of learners if neither the change nor this member's flags specify a limit.
 pub const DEFAULT_MAX_LEARNERS: u64 = 1;
 
+/// The context of a sponsor's removal. etcd and earlier releases ignore it.
+const FOR_REJOIN: &[u8] = b"rejoin";
+/// The row of a removed member, as in etcd. That of an [awaited](Membership::is_awaited) one lists its peer URLs.
+const REMOVED: &[u8] = b"removed";
+
 impl ChangeContext {
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings and numbers")
@@ -107,6 +112,8 @@ impl Member {
 pub struct Membership {
     members: BTreeMap<u64, Member>,
     removed: BTreeSet<u64>,
+    /// The peer URLs of each member that [is awaited](Membership::is_awaited).
+    awaited: BTreeMap<u64, Vec<String>>,
     /// The cluster version; `None` until a leader has set it.
     version: Option<String>,
     downgrade: Downgrade,
@@ -159,9 +166,10 @@ impl Membership {
             membership.replica_flags.extend(replica_flag.map(|flag| (member.id, flag)));
             membership.members.insert(member.id, member);
         }
-        for (key, _) in store.entries(Bucket::MembersRemoved)? {
+        for (key, value) in store.entries(Bucket::MembersRemoved)? {
             let id = std::str::from_utf8(&key).ok().and_then(|hex| u64::from_str_radix(hex, 16).ok());
             membership.removed.extend(id);
+            membership.awaited.extend(id.zip(serde_json::from_slice(&value).ok()));
         }
         membership.load_versions(store)?;
         Ok(membership)
@@ -178,6 +186,11 @@ impl Membership {
 
     pub fn is_removed(&self, id: u64) -> bool {
         self.removed.contains(&id)
+    }
+
+    /// Whether a sponsor has removed this member in order to add it again, and no member has got its URLs since.
+    pub fn is_awaited(&self, id: u64) -> bool {
+        self.awaited.contains_key(&id)
     }
 
     /// Sets this member's own limit of learners, for changes that do not contain a limit.
@@ -263,6 +276,11 @@ impl Membership {
                 }
                 sometimes!(!member.is_started(), "member added");
                 self.replica_flags.extend(replica::is_marked(change).then_some((id, true)));
+                let is_succeeded =
+                    |_: &u64, urls: &mut Vec<String>| urls.iter().any(|it| member.peer_urls.contains(it));
+                for (former, _) in self.awaited.extract_if(.., is_succeeded) {
+                    store.bucket_put(Bucket::MembersRemoved, hex(former).as_bytes(), REMOVED);
+                }
                 self.save(store, member);
             }
             T::ConfChangeRemoveNode => {
@@ -272,12 +290,15 @@ impl Membership {
                 if !self.keeps_a_voter(change) {
                     return Err(EtcdError::MemberNotEnoughStarted);
                 }
-                self.members.remove(&id);
+                let awaited =
+                    self.members.remove(&id).filter(|_| change.context() == FOR_REJOIN).map(|it| it.peer_urls);
+                let row = awaited.as_ref().map(|urls| serde_json::to_vec(urls).expect("strings"));
+                self.awaited.extend(awaited.map(|urls| (id, urls)));
                 self.generations.remove(&id);
                 self.replica_flags.remove(&id);
                 self.removed.insert(id);
                 store.bucket_delete(Bucket::Members, hex(id).as_bytes());
-                store.bucket_put(Bucket::MembersRemoved, hex(id).as_bytes(), b"removed");
+                store.bucket_put(Bucket::MembersRemoved, hex(id).as_bytes(), row.as_deref().unwrap_or(REMOVED));
                 self.inherit_if_unnamed(store);
                 sometimes!("member removed");
             }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use lockstep_proto::raftpb::{ConfChange, ConfChangeType};
 
 use super::generation::Generation;
-use super::{ChangeContext, Member, Membership, ids, replica};
+use super::{ChangeContext, FOR_REJOIN, Member, Membership, ids, replica};
 use crate::member::error::EtcdError;
 
 /// A member counts as healthy after it has been connected for this long.
@@ -26,6 +26,10 @@ pub enum Change {
         max_learners: Option<u64>,
     },
     Remove {
+        id: u64,
+    },
+    /// A sponsor's removal, after which the member is [awaited](Membership::is_awaited).
+    Vacate {
         id: u64,
     },
     Update {
@@ -87,7 +91,9 @@ impl Change {
     pub fn id(&self) -> u64 {
         match self {
             Change::Add { member, .. } => member.id,
-            Change::Remove { id } | Change::Update { id, .. } | Change::Promote { id, .. } => *id,
+            Change::Remove { id } | Change::Vacate { id } | Change::Update { id, .. } | Change::Promote { id, .. } => {
+                *id
+            }
         }
     }
 
@@ -102,6 +108,9 @@ impl Change {
             }
             Change::Add { member, .. } => (T::ConfChangeAddNode, Some(context(member))),
             Change::Remove { .. } => (T::ConfChangeRemoveNode, None),
+            Change::Vacate { id } => {
+                return ConfChange { context: Some(FOR_REJOIN.into()), ..Change::Remove { id }.to_conf_change() };
+            }
             Change::Update { peer_urls, .. } => {
                 (T::ConfChangeUpdateNode, Some(context(Member { peer_urls, ..member })))
             }
@@ -123,7 +132,7 @@ impl Checks<'_> {
             }
             _ if !self.strict => Ok(()),
             Change::Add { member, .. } => self.add(member.is_learner),
-            Change::Remove { id } => self.remove(*id),
+            Change::Remove { id } | Change::Vacate { id } => self.remove(*id),
             Change::Promote { .. } if !self.membership.is_ready_to_promote() => refuse(
                 EtcdError::MemberNotEnoughStarted,
                 "rejecting member promote request; not enough healthy members",

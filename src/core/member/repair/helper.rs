@@ -123,7 +123,7 @@ impl Helper {
     pub fn sponsor(&self, now: Instant, sponsor: &Sponsor, applicant: &Applicant, unix_s: u64) -> Decision {
         match (sponsor.decide(applicant, unix_s), self.allowance.lock().check(now, &applicant.peer_urls)) {
             (
-                Decision::Say(Verdict::PutAside | Verdict::Redundant { .. }) | Decision::Change(Change::Remove { .. }),
+                Decision::Say(Verdict::PutAside | Verdict::Redundant { .. }) | Decision::Change(Change::Vacate { .. }),
                 Err(why),
             ) => Decision::Say(Verdict::Wait(why)),
             (decision, _) => decision,
@@ -131,7 +131,7 @@ impl Helper {
     }
 
     pub fn changed(&self, now: Instant, applicant: &Applicant, change: &Change) {
-        if let Change::Remove { .. } = change {
+        if let Change::Vacate { .. } = change {
             self.allowance.lock().spend(now, &applicant.peer_urls);
         }
     }

@@ -21,9 +21,9 @@
 //! * **A crash could interrupt the procedure.** The next step always follows from the current membership. The learner's
 //!   ID is a hash of its URLs and a counter, by which the sponsor recognises that it is to be promoted.
 //!
-//! A removed member stays out, unless its `--rejoin-incarnation` has changed since it last served. Its sponsor must
-//! have the same history and list that ID as removed, which proves that the cluster has all writes in the member's
-//! files.
+//! A removed member stays out, unless a sponsor has removed it, or its `--rejoin-incarnation` has changed since it last
+//! served. Its sponsor must have the same history and list that ID as removed, which proves that the cluster has all
+//! writes in the member's files.
 
 use std::collections::BTreeSet;
 
@@ -422,13 +422,14 @@ impl Sponsor<'_> {
                 peer_urls.join(",")
             ));
         }
+        let is_wanted = applicant.is_wanted || self.membership.is_awaited(applicant.lost_id);
         match listed {
             Some(Member { id, .. }) if *id == member_id || self.connected.contains(id) => {
                 wait(format!("member {id:x} is running: stop it, or give this process another name and other URLs"))
             }
             None if applicant.has_files && mutation!(RemovedMemberRejoins) => Decision::Say(Verdict::PutAside),
             // The removal is in this cluster's log, and so is each write that the member has acknowledged before it.
-            None if applicant.has_files && !(applicant.is_wanted && self.membership.is_removed(applicant.lost_id)) => {
+            None if applicant.has_files && !(is_wanted && self.membership.is_removed(applicant.lost_id)) => {
                 refuse("it has been removed from the cluster; to add it again, empty its data directory".to_owned())
             }
             Some(member) if !applicant.has_files && !applicant.has_run(member) => {
@@ -438,7 +439,7 @@ impl Sponsor<'_> {
             _ if let Err(verdict) = self.precheck(applicant, listed) => Decision::Say(verdict),
             _ if self.has_all_of(applicant) => Decision::Say(Verdict::Redundant { store_bytes: self.store_bytes }),
             _ if applicant.has_files => Decision::Say(Verdict::PutAside),
-            Some(member) => Decision::Change(Change::Remove { id: member.id }),
+            Some(member) => Decision::Change(Change::Vacate { id: member.id }),
             None => {
                 let peer_urls = applicant.peer_urls.clone();
                 let mut member = newcomer(self.membership, peer_urls, true, unix_s);
@@ -512,7 +513,7 @@ fn has_same_urls(member: &Member, applicant: &Applicant) -> bool {
 }
 
 /// Whether a sponsor goes on although the applicant may have ended: it has just removed the applicant's member. Without
-/// a successor, a volume that is mounted late would look like that of a member which an operator has removed.
+/// a successor, release 0.6.0 takes a volume that is mounted late for that of a member which an operator has removed.
 pub fn owes_addition(last: Option<&Change>, applicant: &Applicant, membership: &Membership) -> bool {
-    matches!(last, Some(Change::Remove { .. })) && applicant.among(membership.members()).is_none()
+    matches!(last, Some(Change::Vacate { .. })) && applicant.among(membership.members()).is_none()
 }
