@@ -169,7 +169,7 @@ knobs! {
     auto_compaction_ms = 0,
     /// If this is not 0, automatic compaction keeps this many revisions instead, and runs every `auto_compaction_ms`.
     auto_compaction_revisions = 0,
-    /// The interval of the leader's two checks for corruption; 0: there are no checks.
+    /// The interval of the leader's two checks for corruption, and of each member's comparison; 0: there are no checks.
     corrupt_check_ms = 0,
 
     /// `--archive-interval`; 0: there is no archive.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::compactor::Compactor;
 use lockstep_core::member::jobs::corruption::{self, Answers, Hashed};
+use lockstep_core::member::jobs::data_check::{self, DataCheckJob, Finding};
 use lockstep_core::member::jobs::defrag::{DefragJob, File, Turn};
 use lockstep_core::member::jobs::routine::{
     Action, CompactionCheckJob, CompactorJob, Facts, Note, Outcome, PeriodicCheckJob, QuotaJob, Routine,
@@ -19,11 +20,16 @@ use super::events::What;
 use super::site::{Failure, Site};
 use crate::facts::Fact;
 
+/// How often a job that waits for an election looks for one.
+const ELECTION_POLL_MS: u64 = 500;
+
 #[derive(Default)]
 pub(super) struct Jobs {
     /// By the number of the action that each waits for.
     waiting: BTreeMap<u64, Job>,
     actions: u64,
+    /// The action of a peer that a member answers after a linearizable read, by that member and the id of the read.
+    reading: BTreeMap<(u64, u64), u64>,
     /// The member that has last got a turn for a defragmentation.
     in_turn: u64,
 }
@@ -43,6 +49,7 @@ struct Job {
 pub(super) enum Step {
     Ends(u64),
     HashAsked { action: u64, revision: i64 },
+    VoterAsked { action: u64, revision: i64, must_read: bool },
     HashAnswered { action: u64, answer: (u64, Option<Hashed>) },
 }
 
@@ -63,12 +70,14 @@ impl Jobs {
         if knobs.corrupt_check_ms > 0 {
             routines.push(Box::new(PeriodicCheckJob::new(id, knobs.corrupt_check_ms)));
             routines.push(Box::new(CompactionCheckJob::new(id, knobs.corrupt_check_ms, member.compaction_hashes())));
+            routines.push(Box::new(DataCheckJob::new(id, knobs.corrupt_check_ms, 0)));
         }
         if knobs.auto_defrag() {
             routines.push(Box::new(DefragJob::new(id, false)));
         }
         site.tell(id, Fact::Quota(member.setup().quota_bytes));
         self.waiting.retain(|_, job| job.member != id);
+        self.reading.retain(|(member, _), _| *member != id);
         routines.into_iter().for_each(|routine| self.carry_out(site, id, routine, Action::Rest));
     }
 
@@ -76,13 +85,25 @@ impl Jobs {
         match step {
             Step::Ends(action) => self.end(site, id, action),
             Step::HashAsked { action, revision } => {
-                let Some(&Job { member: by, .. }) = self.waiting.get(&action) else { return };
                 let hashes = site.machines[&id].member.compaction_hashes();
                 let hash = sound_view(site, id)
                     .and_then(|view| Some(Hashed { kv: hashes.hash_kv(&view, revision).ok()?, revision: view.rev() }));
-                if let Some(way_us) = site.way_us(id, by) {
-                    schedule(site, by, way_us, Step::HashAnswered { action, answer: (id, hash) });
+                self.send_hash(site, id, action, hash);
+            }
+            Step::VoterAsked { action, must_read: true, .. } => {
+                let expires = site.expires_at(id);
+                self.reading.extend(site.machine(id).member.read(expires).map(|read| ((id, read), action)));
+                site.wake(id);
+            }
+            Step::VoterAsked { action, revision, .. } => {
+                // This check runs by default, so a member with a faulty disk answers, too.
+                let hash = site.machines[&id].member.view().and_then(|view| data_check::hash(&view, revision));
+                let whole = sound_view(site, id).and_then(|view| corruption::hash_for_check(&view, revision).ok());
+                if let Some((Hashed { kv, .. }, whole)) = hash.zip(whole).filter(|(hash, whole)| hash.kv != *whole) {
+                    let story = format!("member {id} has {kv:?} by its changes, but {whole:?} by its rows");
+                    site.note(Err(Failure { checker: "hash_kv", place: "kept digests are wrong", story }));
                 }
+                self.send_hash(site, id, action, hash);
             }
             Step::HashAnswered { action, answer } => {
                 let Some(Job { outcome: Outcome::Peers(answers), open, .. }) = self.waiting.get_mut(&action) else {
@@ -97,8 +118,19 @@ impl Jobs {
         }
     }
 
+    fn send_hash(&self, site: &mut Site, id: u64, action: u64, hash: Option<Hashed>) {
+        if let Some(&Job { member: by, .. }) = self.waiting.get(&action)
+            && let Some(way_us) = site.way_us(id, by)
+        {
+            schedule(site, by, way_us, Step::HashAnswered { action, answer: (id, hash) });
+        }
+    }
+
     /// A member has answered a proposal or a read, which may be that of a job.
     pub(super) fn job_answered(&mut self, site: &mut Site, id: u64, request: u64, result: Result<(), EtcdError>) {
+        if let Some(action) = self.reading.remove(&(id, request)).filter(|_| result.is_ok()) {
+            schedule(site, id, 1, Step::VoterAsked { action, revision: 0, must_read: false });
+        }
         for (action, job) in self.waiting.iter_mut().filter(|(_, job)| (job.member, job.request) == (id, Some(request)))
         {
             if !matches!(job.outcome, Outcome::Defragmented) {
@@ -109,10 +141,13 @@ impl Jobs {
     }
 
     fn end(&mut self, site: &mut Site, id: u64, action: u64) {
-        let Some(Job { mut routine, outcome, .. }) = self.waiting.remove(&action) else { return };
+        let Some(Job { mut routine, mut outcome, .. }) = self.waiting.remove(&action) else { return };
         // The cluster becomes quiet before the end of the run.
-        if matches!(outcome, Outcome::Due) && site.clients_rest() {
+        if matches!(outcome, Outcome::Due | Outcome::Led(_)) && site.clients_rest() {
             return;
+        }
+        if let Outcome::Led(term) = &mut outcome {
+            *term = site.machines[&id].member.status().filter(|it| it.leader != 0).map_or(0, |status| status.term);
         }
         let Some(facts @ Facts { now, leads, usage, .. }) = site.machines[&id].member.job_facts(site.clock_of(id))
         else {
@@ -133,6 +168,12 @@ impl Jobs {
                 Note::Defragments(_, turn) if facts.membership.members().count() > 1 && is_early(site) => {
                     self.judge_turn(site, id, turn, result);
                     continue;
+                }
+                Note::DataChecked(Finding::Confirmed { ref differing }) if differing.is_empty() => continue,
+                Note::DataChecked(Finding::Undecided { .. }) => continue,
+                Note::DataChecked(ref finding) => {
+                    let story = format!("member {id} finds {finding:?}");
+                    return site.note(Err(Failure { checker: "hash_kv", place: "members find other data", story }));
                 }
                 Note::ReplicaDiffers => {
                     let story = format!("member {id} has the voters' data, but gives up its store");
@@ -183,19 +224,24 @@ impl Jobs {
                 let hashed = sound_view(site, id).and_then(|view| corruption::own_hash(&view).ok()?);
                 (wait_ms, job.outcome) = (0, Outcome::Hashed(hashed));
             }
+            Action::AwaitElection { most_ms, .. } => {
+                (wait_ms, job.outcome) = (most_ms.min(ELECTION_POLL_MS), Outcome::Led(0))
+            }
+            Action::Compare(round) => {
+                let results = site.machines[&id].member.view().map(|view| round.compare(&view));
+                (wait_ms, job.outcome) = (0, Outcome::Compared(results.unwrap_or_default()));
+            }
             Action::AskPeers { revision, pause_ms } => {
                 let known = site.machines[&id].member.membership().expect("it runs");
-                let is_witness = |peer: &u64| *peer != id && !replica::is_replica(known, *peer);
-                let answers: Answers = site.members().into_iter().filter(is_witness).map(|it| (it, None)).collect();
-                for &(peer, _) in &answers {
-                    let connects = site.is_up(peer) && !site.network.is_cut(id, peer);
-                    job.open += usize::from(connects);
-                    if connects && let Some(way_us) = site.way_us(id, peer) {
-                        let step = Step::HashAsked { action: self.actions, revision };
-                        schedule(site, peer, pause_ms * 1_000 + way_us, step);
-                    }
-                }
-                (wait_ms, job.outcome) = (pause_ms + if job.open > 0 { wait_ms } else { 0 }, Outcome::Peers(answers));
+                let peers = Vec::from_iter(site.members().into_iter().filter(|it| !replica::is_replica(known, *it)));
+                let question = || Step::HashAsked { action: self.actions, revision };
+                wait_ms = pause_ms + if job.ask(site, peers, pause_ms, question) { wait_ms } else { 0 };
+            }
+            Action::AskVoters { revision, limit_ms } => {
+                let known = site.machines[&id].member.membership().expect("it runs");
+                let peers = Vec::from_iter(site.members().into_iter().filter(|it| !replica::lacks_vote(known, *it)));
+                let question = || Step::VoterAsked { action: self.actions, revision, must_read: revision == 0 };
+                wait_ms = if job.ask(site, peers, 0, question) { limit_ms } else { 0 };
             }
         }
         schedule(site, id, wait_ms * 1_000, Step::Ends(self.actions));
@@ -203,6 +249,22 @@ impl Jobs {
             site.wake(id);
         }
         self.waiting.insert(self.actions, job);
+    }
+}
+
+impl Job {
+    /// Sends a question to these members, except its own. Returns whether it has reached any.
+    fn ask(&mut self, site: &mut Site, peers: Vec<u64>, pause_ms: u64, question: impl Fn() -> Step) -> bool {
+        let answers: Answers = peers.into_iter().filter(|peer| *peer != self.member).map(|it| (it, None)).collect();
+        for &(peer, _) in &answers {
+            let connects = site.is_up(peer) && !site.network.is_cut(self.member, peer);
+            self.open += usize::from(connects);
+            if connects && let Some(way_us) = site.way_us(self.member, peer) {
+                schedule(site, peer, pause_ms * 1_000 + way_us, question());
+            }
+        }
+        self.outcome = Outcome::Peers(answers);
+        self.open > 0
     }
 }
 

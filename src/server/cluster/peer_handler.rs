@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 use super::guard::GuardDriver;
 use super::reconfigure::Reconfigure;
-use crate::jobs::corruption;
+use crate::jobs::{corruption, data_check};
 use crate::node::snapshots::Snapshots;
 use crate::node::threads::{Fatal, Mailbox};
 use crate::node::{Clearance, Node};
@@ -296,6 +296,10 @@ impl peer::Handler for PeerHandler {
                 None => Err("this member has not started yet".to_owned()),
             }
         })
+    }
+
+    fn hash_by_changes(&self, revision: i64) -> peer::HashFuture<'_> {
+        Box::pin(async move { data_check::answer(self.node.get().ok_or(NOT_STARTED)?, revision).await })
     }
 
     fn contradicts(&self, landmarks: Vec<Landmark>) -> BoxFuture<'_, bool> {

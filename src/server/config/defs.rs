@@ -258,6 +258,7 @@ pub const SECTIONS: &[Section] = &[
         flag("archive-recipient", List, "", Works, "Lockstep only: up to 16 public keys of age for which the archive is encrypted. May be repeated."),
         flag("archive-instance-credentials", Bool, "false", Works, "Lockstep only: use the credentials of the cloud instance for the archive."),
         flag("archive-log-bytes", Uint, "1073741824", Works, "Lockstep only: most log that is kept on disk while the archive lags. Beyond it, the archive gets a gap."),
+        flag("data-check-interval", Duration, "1h0m0s", Works, "Lockstep only: compare the data with the voters' this often, and after each start and election. An outvoted member stops (0: never compare)."),
         flag("corrupt-check-time", Duration, "0s", Works, "Time between comparisons of all members' data (0: never)."),
         flag("initial-corrupt-check", Bool, "false", Works, "Compare data with the other members before serving clients."),
         flag("experimental-compact-hash-check-enabled", Bool, "false", Works, "The same as --feature-gates=CompactHashCheck=true."),

@@ -169,6 +169,8 @@ pub struct Config {
     pub initial_corrupt_check: bool,
     /// The time between two periodic corruption checks. 0 disables them.
     pub corrupt_check_ms: u64,
+    /// 0 disables the comparison, also after starts and elections.
+    pub(crate) data_check_interval: Duration,
     /// How often the leader checks whether a downgrade is over; `None`: never.
     pub downgrade_check: Option<Duration>,
     /// The values of `--backup-dir`, `--backup-interval` and `--backup-retention`. `None` if `--backup-dir` is not
@@ -470,6 +472,7 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
         stops_on_defrag: feature_gates.is_on("StopGRPCServiceOnDefrag")
             || flags.bool("experimental-stop-grpc-service-on-defrag"),
         feature_gates,
+        data_check_interval: flags.duration("data-check-interval"),
         corrupt_check_ms: flags.duration_ms("corrupt-check-time"),
         downgrade_check: Some(flags.duration("downgrade-check-time")).filter(|interval| !interval.is_zero()),
         backups: Some(path("backup-dir")).filter(|dir| !dir.as_os_str().is_empty()).map(|dir| Schedule {

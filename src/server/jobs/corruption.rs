@@ -252,15 +252,7 @@ pub(crate) async fn answer(node: &Arc<Node>, revision: i64) -> Result<PeerHash, 
         hash_kv(node, revision).await
     };
     match hashed {
-        Ok((hash, newest)) => Ok(PeerHash {
-            cluster_id: node.cluster_id,
-            member_id: node.member_id,
-            revision: newest,
-            raft_term: node.status().term,
-            hash: hash.hash,
-            compact_revision: hash.compact_revision,
-            hash_revision: hash.hash_revision,
-        }),
+        Ok((hash, newest)) => Ok(peer_hash(node, hash, newest)),
         Err(error) => {
             warn!("requested-revision" = revision, error = %error, "failed to get hashKV");
             Err(match error {
@@ -272,4 +264,14 @@ pub(crate) async fn answer(node: &Arc<Node>, revision: i64) -> Result<PeerHash, 
             })
         }
     }
+}
+
+/// `revision` is the newest one of the store.
+pub(super) fn peer_hash(
+    node: &Node,
+    HashKv { hash, compact_revision, hash_revision }: HashKv,
+    revision: i64,
+) -> PeerHash {
+    let (cluster_id, member_id, raft_term) = (node.cluster_id, node.member_id, node.status().term);
+    PeerHash { cluster_id, member_id, revision, raft_term, hash, compact_revision, hash_revision }
 }

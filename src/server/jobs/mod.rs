@@ -10,9 +10,10 @@
 //! defrag        defragments the store by itself
 //! archive       the continuous backup
 //! backups       takes scheduled backups
-//! corruption    compares hashes between members
+//! corruption    etcd's checks, which compare hashes between members
+//! data_check    stops this member if a majority has other data
 //! log_check     compares the end of the log with each new leader's
-//! routine       carries out the actions of quota, compactor and corruption
+//! routine       carries out the actions of the periodic jobs
 //! scrub         verifies the store's file and rows
 //! log_scrub     verifies the log, and releases a damaged segment
 //! upkeep        notices deleted files and a lost quorum, and keeps the times of repairs
@@ -27,6 +28,7 @@ pub mod backups;
 pub(crate) mod cluster_version;
 pub mod compactor;
 pub(crate) mod corruption;
+pub(crate) mod data_check;
 pub(crate) mod defrag;
 pub(crate) mod first_election;
 pub(crate) mod log_check;

@@ -49,6 +49,28 @@ pub(super) async fn run(
                 let answers = asked.iter().map(|peer| (peer.id, peer.answer.as_ref().ok().copied().map(hashed)));
                 Outcome::Peers(answers.collect())
             }
+            Action::AwaitElection { term, most_ms } => {
+                let (mut leaders, led) = (node.watch_leader(), || Some(node.status()).filter(|it| it.leader != 0));
+                let elected = async {
+                    while led().is_none_or(|status| status.term == term) && leaders.changed().await.is_ok() {}
+                };
+                tokio::select! {
+                    _ = tokio::time::timeout(Duration::from_millis(most_ms), elected) => {}
+                    _ = stopping.wait_for(|is_stopping| *is_stopping) => return,
+                }
+                Outcome::Led(led().map_or(0, |status| status.term))
+            }
+            Action::AskVoters { revision, limit_ms } => {
+                let (membership, limit) = (node.membership(), Duration::from_millis(limit_ms));
+                let ask = |voter| async move { node.peers().hash_by_changes(voter, revision, limit).await.map(hashed) };
+                let voters = Vec::from_iter(membership.voters().filter(|voter| voter.id != node.member_id));
+                let answers = futures_util::future::join_all(voters.iter().copied().map(ask)).await;
+                Outcome::Peers(voters.iter().map(|voter| voter.id).zip(answers).collect())
+            }
+            Action::Compare(round) => {
+                let view = node.newest(Clearance::MEMBER);
+                Outcome::Compared(run_blocking(move || round.compare(&view)).await.unwrap_or_default())
+            }
             Action::Measure => Outcome::Measured(node.measure_file().await),
             Action::Defragment => {
                 // An error is in the log.

@@ -14,7 +14,7 @@ use lockstep_core::member::jobs::corruption::Landmark;
 use lockstep_core::member::membership::Member;
 use lockstep_host::net::dialer::Dialer;
 use serde::{Deserialize, Serialize};
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::Shared;
 use super::border;
@@ -62,6 +62,9 @@ struct Question {
     /// Only a replica sends any, with revision 0.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     landmarks: Vec<Landmark>,
+    /// The routine comparison asks, so rows that were hashed before need not be read. Other releases ignore this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    by_changes: bool,
 }
 
 #[derive(Default, Deserialize, Serialize)]
@@ -95,7 +98,11 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
     let Ok(question) = serde_json::from_slice::<Question>(&body) else {
         return Answer::refuse(StatusCode::BAD_REQUEST, "error unmarshalling request");
     };
-    match shared.handler.hash_kv(question.revision).await {
+    let hashing = match question.by_changes {
+        true => shared.handler.hash_by_changes(question.revision),
+        false => shared.handler.hash_kv(question.revision),
+    };
+    match hashing.await {
         Ok(hash) => {
             let header = Header {
                 cluster_id: hash.cluster_id,
@@ -116,8 +123,14 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
 impl Peers<'_> {
     /// Asks a member for its hash. Tries its URLs one after the other, and returns the first hash that is its own.
     pub(crate) async fn hash_kv(self, member: &Member, revision: i64, limit: Duration) -> Result<PeerHash, HashError> {
-        let question = Question { revision, landmarks: Vec::new() };
+        let question = Question { revision, ..Question::default() };
         Ok(first_hash(self.dialer, Some((self, member.id)), &member.peer_urls, question, limit).await?.into_hash())
+    }
+
+    /// Like [`Peers::hash_kv`], for the routine comparison. A peer that is down or behind is no reason for a warning.
+    pub(crate) async fn hash_by_changes(self, voter: &Member, revision: i64, limit: Duration) -> Option<PeerHash> {
+        let question = Question { revision, by_changes: true, ..Question::default() };
+        Some(first_hash(self.dialer, Some((self, voter.id)), &voter.peer_urls, question, limit).await.ok()?.into_hash())
     }
 
     /// Asks a voter for the hash of its whole history. `None` if its log contradicts a landmark.
@@ -127,7 +140,7 @@ impl Peers<'_> {
         landmarks: &[Landmark],
         limit: Duration,
     ) -> Result<Option<PeerHash>, HashError> {
-        let question = Question { revision: 0, landmarks: landmarks.to_vec() };
+        let question = Question { revision: 0, landmarks: landmarks.to_vec(), by_changes: false };
         let response = first_hash(self.dialer, Some((self, voter.id)), &voter.peer_urls, question, limit).await?;
         Ok((!response.contradicts_landmark).then(|| response.into_hash()))
     }
@@ -149,7 +162,7 @@ pub async fn get_hash_kv(
     revision: i64,
     limit: Duration,
 ) -> Result<PeerHash, HashError> {
-    Ok(first_hash(dialer, None, urls, Question { revision, landmarks: Vec::new() }, limit).await?.into_hash())
+    Ok(first_hash(dialer, None, urls, Question { revision, ..Question::default() }, limit).await?.into_hash())
 }
 
 /// `ids` are those of the cluster and of the member that must answer.
@@ -168,6 +181,7 @@ async fn first_hash(
         };
         match asking.await {
             Ok(response) => return Ok(response),
+            Err(error) if question.by_changes => debug!("remote-peer-endpoint" = %url, %error, "got no hash"),
             Err(error) => {
                 warn!(
                     "requested-revision" = question.revision, "remote-peer-endpoint" = %url, error = %error,

@@ -247,6 +247,10 @@ pub trait Handler: Send + Sync + 'static {
     fn hash_kv(&self, _revision: i64) -> HashFuture<'_> {
         Box::pin(std::future::ready(Err("this member has not started yet".to_owned())))
     }
+    /// Like [`Handler::hash_kv`], for the routine comparison, whose cost follows the changes.
+    fn hash_by_changes(&self, revision: i64) -> HashFuture<'_> {
+        self.hash_kv(revision)
+    }
     /// Whether this member's log is not that of a replica. It is called after [`Handler::hash_kv`].
     #[doc(hidden)]
     fn contradicts(&self, _landmarks: Vec<Landmark>) -> BoxFuture<'_, bool> {

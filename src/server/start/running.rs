@@ -46,8 +46,8 @@ use crate::connection::diversion::Reason;
 use crate::jobs::archive::{self, Archiving};
 use crate::jobs::backups::Backups;
 use crate::jobs::{
-    alarms, cluster_version, compactor, corruption, defrag, first_election, log_scrub, mend, quota, replica, scrub,
-    upkeep, v2_expiry, versions,
+    alarms, cluster_version, compactor, corruption, data_check, defrag, first_election, log_scrub, mend, quota,
+    replica, scrub, upkeep, v2_expiry, versions,
 };
 use crate::node::cluster_state::ClusterState;
 use crate::node::leases::Leases;
@@ -326,6 +326,11 @@ impl Running {
             ));
         }
         crate::jobs::log_check::start(node, &self.transport, &self.log, &self.stop_diverged);
+        if !config.data_check_interval.is_zero() {
+            let has_etcd_checks = config.corrupt_check_ms > 0 || config.compact_hash_check.is_some();
+            let give_up = self.stop_diverged.clone();
+            tokio::spawn(data_check::run(node.clone(), config.data_check_interval, has_etcd_checks, give_up));
+        }
         if config.corrupt_check_ms > 0 {
             let interval = Duration::from_millis(config.corrupt_check_ms);
             tokio::spawn(corruption::check_every(node.clone(), interval, self.stop_diverged.clone()));

@@ -149,7 +149,7 @@ impl Routines {
                     let peers = replica::witnesses(&self.facts.membership, self.own);
                     Outcome::Peers(peers.map(|peer| (peer.id, Some(self.hash(peer.id, revision)))).collect())
                 }
-                Action::Measure | Action::Defragment => unreachable!("no job here defragments"),
+                other => unreachable!("no job here asks for {other:?}"),
             };
         }
         panic!("the job does not rest");

@@ -7,6 +7,7 @@
 //! compactor   which revision is compacted, and when
 //! defrag      when a member defragments its store, and whose turn it is
 //! corruption  which member is corrupt, given the hashes of all members
+//! data_check  whether a majority of the voters has this member's data
 //! hashes      the hashes that a member keeps of its last compactions
 //! log_check   whether a follower's log is that of its new leader
 //! scrub       when the store's rows are verified
@@ -15,6 +16,7 @@
 
 pub mod compactor;
 pub mod corruption;
+pub mod data_check;
 pub mod defrag;
 pub mod hashes;
 pub mod log_check;

@@ -9,8 +9,9 @@ use lockstep_proto::etcdserverpb::{AlarmMember, InternalRaftRequest};
 use super::compaction_request;
 use super::compactor::Compactor;
 use super::corruption::{
-    self, Answers, CompactionCheck, Findings, Hashed, Input, PeriodicCheck, Question, Rule, Step, Verdict,
+    self, Answers, CompactionCheck, Comparison, Findings, Hashed, Input, PeriodicCheck, Question, Rule, Step, Verdict,
 };
+use super::data_check::{Finding, Round};
 use super::defrag::{File, Turn};
 use super::hashes::CompactionHashes;
 use super::quota::{self, Effect, Quota, Usage};
@@ -56,6 +57,12 @@ pub enum Action {
     Hash,
     /// After the pause, ask the [`replica::witnesses`] for their hashes up to this revision, for [`Outcome::Peers`].
     AskPeers { revision: i64, pause_ms: u64 },
+    /// Wait until a leader of another term is known, but no longer than this, for [`Outcome::Led`].
+    AwaitElection { term: u64, most_ms: u64 },
+    /// Ask the other voters for their [`hash`](super::data_check::hash), for [`Outcome::Peers`].
+    AskVoters { revision: i64, limit_ms: u64 },
+    /// Run [`Round::compare`] on the newest view, for [`Outcome::Compared`].
+    Compare(Round),
     /// Look at the store's file, for [`Outcome::Measured`].
     Measure,
     /// Defragment the store, without a time limit, for [`Outcome::Defragmented`].
@@ -69,6 +76,9 @@ pub enum Outcome {
     /// `None` if the member has no hash that it may compare.
     Hashed(Option<Hashed>),
     Peers(Answers),
+    /// The term of the leader; 0 if there is none.
+    Led(u64),
+    Compared(Vec<Comparison>),
     Measured(Option<File>),
     /// With or without success.
     Defragmented,
@@ -85,6 +95,7 @@ pub enum Note {
     Defragments(File, Turn),
     NotCaughtUp(EtcdError),
     HashesCompared(Findings),
+    DataChecked(Finding),
     CompactionCheckBegun,
     CompactionCompared(HashKv, Verdict),
     CompactionCheckEnded,
@@ -207,7 +218,6 @@ impl Routine for PeriodicCheckJob {
                 self.check = check;
                 step
             }
-            Outcome::Due | Outcome::Hashed(None) | Outcome::Measured(_) | Outcome::Defragmented => return Action::Rest,
             Outcome::Hashed(Some(hashed)) => self.check.step(Input::Hashed(hashed)),
             Outcome::Peers(answers) => self.check.step(Input::Peers(answers)),
             Outcome::Answered(result) => match (result, self.corrupt.take()) {
@@ -218,6 +228,7 @@ impl Routine for PeriodicCheckJob {
                     return Action::Rest;
                 }
             },
+            _ => return Action::Rest,
         };
         match step {
             Step::Hash => Action::Hash,
@@ -258,7 +269,6 @@ impl Routine for CompactionCheckJob {
                 notes.push(Note::CompactionCheckBegun);
                 self.question = self.check.begin(self.hashes.comparable());
             }
-            Outcome::Due | Outcome::Hashed(_) | Outcome::Measured(_) | Outcome::Defragmented => return Action::Rest,
             Outcome::Peers(answers) => {
                 let (verdict, next) = self.check.answered(&answers);
                 match &verdict {
@@ -277,6 +287,7 @@ impl Routine for CompactionCheckJob {
                     self.corrupt.clear();
                 }
             }
+            _ => return Action::Rest,
         }
         if let Some(Question { ours, pause_ms }) = self.question {
             return Action::AskPeers { revision: ours.hash_revision, pause_ms };
