@@ -191,6 +191,7 @@ pub const REQUIRED: &[&str] = &[
     "history compacted automatically",
     "periodic check found a peer's hash equal",
     "all members have the same hash of a compaction",
+    "a majority has the data of a member",
     "leader compacts before the space alarm",
     "log kept for the archive",
     "new leader continued the archive",

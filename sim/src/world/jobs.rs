@@ -101,7 +101,7 @@ impl Jobs {
                 let whole = sound_view(site, id).and_then(|view| corruption::hash_for_check(&view, revision).ok());
                 if let Some((Hashed { kv, .. }, whole)) = hash.zip(whole).filter(|(hash, whole)| hash.kv != *whole) {
                     let story = format!("member {id} has {kv:?} by its changes, but {whole:?} by its rows");
-                    site.note(Err(Failure { checker: "hash_kv", place: "kept digests are wrong", story }));
+                    site.note(Err(Failure { checker: "hash-kv", place: "kept digests are wrong", story }));
                 }
                 self.send_hash(site, id, action, hash);
             }
@@ -173,7 +173,7 @@ impl Jobs {
                 Note::DataChecked(Finding::Undecided { .. }) => continue,
                 Note::DataChecked(ref finding) => {
                     let story = format!("member {id} finds {finding:?}");
-                    return site.note(Err(Failure { checker: "hash_kv", place: "members find other data", story }));
+                    return site.note(Err(Failure { checker: "hash-kv", place: "members find other data", story }));
                 }
                 Note::ReplicaDiffers => {
                     let story = format!("member {id} has the voters' data, but gives up its store");

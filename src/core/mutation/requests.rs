@@ -154,6 +154,17 @@ rows! {
             ("late_stage_most_us", 50_000)],
     }
 
+    /// A member compares the voters' revisions with its own without a linearizable read in between. It takes a voter
+    /// that has applied an entry before it for one with other data. No fault is needed.
+    DataCheckWithoutRead "data-check-without-read" {
+        about: "the comparison of the data does not wait until the member has caught up",
+        source: "etcd prevents it with a linearizable read in its periodic check",
+        checkers: &["hash-kv"],
+        trigger: &[],
+        knobs: [("corrupt_check_ms", 100), ("delay_us", 200), ("late_stage_permille", 100),
+            ("late_stage_most_us", 50_000)],
+    }
+
     /// A member at which no client waits for a txn leaves out its ranges. So it misses that one of them reads a
     /// compacted revision, and applies the writes that the proposer refuses. No fault is needed.
     RangesOnlyAtProposer "ranges-only-at-proposer" {

@@ -18,6 +18,7 @@
 //! * `relays` draws links that fail and return, in one or both directions; congestion.
 //! * `consensus` draws lost messages and crashes around a replica, a detour, a transfer, or the last of two voters.
 //! * `routines` draws corrupt members, space alarms and failed requests for the periodic jobs.
+//! * `data_check` draws members with older or other data, etcds and learners; lags, compactions and restarts.
 //! * `timers` draws writes, ticks and changes of the leadership.
 //! * `feed` draws writes, compactions and watchers, on threads that work only when they are woken.
 //! * `gates` draws callers with weights and costs; writes that return late or never.
@@ -34,6 +35,7 @@ mod search;
 
 mod archive;
 mod consensus;
+mod data_check;
 mod departures;
 mod faults;
 mod feed;

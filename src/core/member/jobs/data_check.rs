@@ -129,6 +129,7 @@ impl DataCheckJob {
         let differing = Vec::from_iter(dissent.iter().map(|vote| vote.id));
         if is_majority(&facts.membership, with(Comparison::Equal).count() + usize::from(self.votes(facts))) {
             (self.fruitless, self.was_outvoted, self.split_since) = (0, false, None);
+            sometimes!("a majority has the data of a member");
             notes.push(Note::DataChecked(Finding::Confirmed { differing }));
             return self.rest(facts, self.interval_ms);
         }
@@ -156,7 +157,8 @@ impl DataCheckJob {
             }
             return self.rest(facts, 0);
         }
-        self.was_outvoted = false;
+        // A voter that is slow to answer gets more time, because it may decide.
+        (self.fruitless, self.was_outvoted) = (self.fruitless.saturating_add(1), false);
         if facts.now.saturating_since(*self.split_since.get_or_insert(facts.now)) < SPLIT_MS {
             return self.rest(facts, 0);
         }
@@ -213,6 +215,9 @@ impl Routine for DataCheckJob {
             }
             (Stage::Hashes { before }, Outcome::Peers(answers)) => {
                 self.stage = Stage::SecondRead { before, answers };
+                if mutation!(DataCheckWithoutRead) {
+                    return self.step(facts, Outcome::Answered(Ok(())), notes);
+                }
                 Action::CatchUp
             }
             (Stage::SecondRead { before, answers }, Outcome::Answered(Ok(()))) => {

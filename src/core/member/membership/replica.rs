@@ -92,7 +92,7 @@ pub(crate) fn sources(membership: &Membership, own: u64) -> impl Iterator<Item =
 
 impl Membership {
     /// Applies the header of a publication by the member `id`. Its attributes follow, and save the row.
-    pub(crate) fn learn_role(&mut self, id: u64, header: Option<&RequestHeader>) {
+    pub fn learn_role(&mut self, id: u64, header: Option<&RequestHeader>) {
         match header.map(|header| header.auth_revision).filter(|_| self.members.contains_key(&id)) {
             Some(said @ (WITH_FLAG | WITHOUT_FLAG)) => self.replica_flags.insert(id, said == WITH_FLAG),
             _ => self.replica_flags.remove(&id),

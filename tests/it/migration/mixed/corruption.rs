@@ -18,8 +18,8 @@ use crate::util::search::positions;
 use crate::util::soak;
 use crate::util::wait::eventually;
 
-const VALUE: &[u8] = b"the value that all have";
-const OTHER: &[u8] = b"the value of one member";
+pub(super) const VALUE: &[u8] = b"the value that all have";
+pub(super) const OTHER: &[u8] = b"the value of one member";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Check {
@@ -53,7 +53,7 @@ impl Check {
 }
 
 /// Changes a value in the database of a stopped etcd. Its pages have no checksums.
-fn tamper(data_dir: &Path) {
+pub(super) fn tamper(data_dir: &Path) {
     let path = data_dir.join("member/snap/db");
     let mut bytes = std::fs::read(&path).expect("a database");
     let places = positions(&bytes, VALUE);
@@ -68,7 +68,7 @@ fn tamper(data_dir: &Path) {
 ///
 /// After a compaction of the newest revision, the periodic check has nothing to compare until the next put: the leader
 /// has its hash from after the compaction, and the others answer with the one from before.
-fn work(client: &Client) -> Result<(), Status> {
+pub(super) fn work(client: &Client) -> Result<(), Status> {
     let mut revision = 0;
     for _ in 0..3 {
         let put = PutRequest { key: "other".into(), value: "v".into(), ..Default::default() };
@@ -77,7 +77,7 @@ fn work(client: &Client) -> Result<(), Status> {
     client.compact(CompactionRequest { revision: revision - 1, physical: true }).map(drop)
 }
 
-fn alarms(client: &Client) -> Vec<AlarmMember> {
+pub(super) fn alarms(client: &Client) -> Vec<AlarmMember> {
     let list = AlarmRequest { action: AlarmAction::Get as i32, ..Default::default() };
     client.alarm(list).map(|list| list.alarms).unwrap_or_default()
 }
@@ -92,7 +92,7 @@ fn finds(clients: &[Client], victim: usize, what: &str) {
 }
 
 /// Puts the value, and waits until every member has it.
-fn replicate_value(cluster: &Cluster) {
+pub(super) fn replicate_value(cluster: &Cluster) {
     let put = PutRequest { key: "key".into(), value: VALUE.into(), ..Default::default() };
     across_elections(&cluster.members[0].client_url(), || cluster.client(0).put(put.clone()));
     for i in 0..cluster.members.len() {

@@ -4,6 +4,7 @@
 
 mod check;
 mod corruption;
+mod data_check;
 mod entries;
 mod ladder;
 mod leases;

@@ -1,0 +1,315 @@
+//! The comparison of the data, on members with real stores. They lag, compact, restart and are down, and some began
+//! with an older copy, or another one. A member stops only if a majority of the voters shares other data, and the alarm
+//! comes only if two copies differ. Once all run, each outvoted member stops, and the alarm comes only without a majority.
+
+use std::sync::Arc;
+
+use lockstep_core::Mutant;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::jobs::corruption::{Hashed, alarm};
+use lockstep_core::member::jobs::data_check::{self, DataCheckJob, Finding};
+use lockstep_core::member::jobs::quota::Usage;
+use lockstep_core::member::jobs::routine::{Action, Facts, Note, Outcome, Routine};
+use lockstep_core::member::membership::{Membership, replica};
+use lockstep_core::mvcc::read::{Read, Write};
+use lockstep_core::mvcc::{Backend, Options, Store, View};
+use lockstep_core::ports::clock::Instant;
+use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
+use lockstep_sim::disk::MemDisk;
+use lockstep_sim::random::Random;
+
+use crate::members::Members;
+use crate::search::{self, Component, Operation, reached};
+
+const INTERVAL_MS: u64 = 3_600_000;
+
+struct Comparisons {
+    membership: Arc<Membership>,
+    /// The voters come first. A member's ID is its index plus one.
+    members: Vec<Member>,
+    voters: usize,
+    log: Vec<Entry>,
+    term: u64,
+    is_alarmed: bool,
+}
+
+struct Member {
+    origin: Origin,
+    /// It runs no job, and answers without a linearizable read.
+    is_etcd: bool,
+    is_up: bool,
+    is_outvoted: bool,
+    store: Store,
+    _backend: Backend,
+    applied: usize,
+    job: DataCheckJob,
+    action: Action,
+    now: Instant,
+}
+
+/// What a store had before the first entry.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Origin {
+    Newest,
+    /// It lacks the last write.
+    Older,
+    /// The last write has another value.
+    Other,
+}
+
+#[derive(Clone, Copy)]
+enum Entry {
+    Put(u8),
+    Delete(u8),
+    Compact(i64),
+}
+
+impl Component for Comparisons {
+    const NAME: &str = "data_check";
+    const FIXED_SEEDS: u64 = 200;
+    const MOST_STEPS: u64 = 120;
+    const OPERATIONS: &[Operation<Comparisons>] = &[
+        ("go on", 12, |all, random| {
+            let at = all.any(random);
+            (0..random.between(1, 6)).for_each(|_| all.step(at, 300, random));
+        }),
+        ("write", 3, Comparisons::write),
+        ("compact", 1, |all, random| {
+            let at = all.any(random);
+            let newest = all.members[at].store.revision();
+            all.log.push(Entry::Compact(*random.pick(&[newest, newest - 1, newest / 2])));
+        }),
+        ("apply", 3, |all, random| {
+            let at = all.any(random);
+            all.catch_up(at);
+        }),
+        ("elect", 2, |all, _| all.term += 1),
+        ("stop or start", 1, |all, random| {
+            let at = all.any(random);
+            all.restart(at, random.permille(600));
+        }),
+    ];
+    const DEEP_STATES: &[&str] = &["outvoted", "split", "confirmed beside other data", "undecided", "recount"];
+    const MUTANTS: &[Mutant] = &[Mutant::DataCheckWithoutRead];
+
+    fn new(random: &mut Random) -> Comparisons {
+        let (voters, learners) = (*random.pick(&[1, 2, 3, 3, 3, 4, 5]), random.below(2));
+        let (mut membership, odd_permille) = (Members::new(voters, learners).membership, *random.pick(&[0, 250, 500]));
+        let mut publication = InternalRaftRequest::default();
+        replica::declare(&mut publication, false);
+        let members = Vec::from_iter((1..=voters + learners).map(|id| {
+            let is_odd = random.permille(odd_permille);
+            let origin = if is_odd { *random.pick(&[Origin::Older, Origin::Other]) } else { Origin::Newest };
+            let is_etcd = random.permille(200);
+            note!("member {id}: {origin:?}, etcd: {is_etcd}, voter: {}", id <= voters);
+            membership.learn_role(id, publication.header.as_ref().filter(|_| !is_etcd));
+            Member::new(id, origin, is_etcd)
+        }));
+        let (membership, voters) = (Arc::new(membership), voters as usize);
+        Comparisons { membership, members, voters, log: Vec::new(), term: 1, is_alarmed: false }
+    }
+
+    /// Each member is judged while all run.
+    fn finish(&mut self, random: &mut Random) {
+        // An older copy at an etcd shows only by a later write.
+        self.log.push(Entry::Put(0));
+        let newest = self.members.iter().map(|member| member.store.revision()).min().expect("a member");
+        self.log.push(Entry::Compact(newest));
+        for at in 0..self.members.len() {
+            self.is_alarmed = false;
+            for other in 0..self.members.len() {
+                self.members[other].is_outvoted = false;
+                self.restart(other, true);
+                self.catch_up(other);
+            }
+            (0..200).for_each(|_| self.step(at, 0, random));
+            let Member { origin, is_etcd, is_outvoted, .. } = self.members[at];
+            // Copies of different ages can disagree about whether a compaction is valid.
+            let mut compactions = self.members.iter().map(|member| member.store.compact_revision());
+            if !is_etcd && compactions.all(|it| it == self.members[at].store.compact_revision()) {
+                assert_eq!(is_outvoted, self.majority().is_some_and(|most| most != origin), "member {}", at + 1);
+                assert_eq!(self.is_alarmed, self.majority().is_none() && at < self.voters, "member {}", at + 1);
+            }
+        }
+    }
+}
+
+impl Comparisons {
+    fn any(&self, random: &mut Random) -> usize {
+        random.below(self.members.len() as u64) as usize
+    }
+
+    fn majority(&self) -> Option<Origin> {
+        let origins = Vec::from_iter(self.members[..self.voters].iter().map(|voter| voter.origin));
+        origins.iter().copied().find(|one| 2 * origins.iter().filter(|it| *it == one).count() > self.voters)
+    }
+
+    fn write(&mut self, random: &mut Random) {
+        let key = random.below(6) as u8;
+        self.log.push(if random.permille(200) { Entry::Delete(key) } else { Entry::Put(key) });
+    }
+
+    fn restart(&mut self, at: usize, is_up: bool) {
+        let member = &mut self.members[at];
+        member.is_up = is_up && !member.is_outvoted;
+        (member.job, member.action) = (DataCheckJob::new(at as u64 + 1, INTERVAL_MS, 0), Action::Rest);
+    }
+
+    fn catch_up(&mut self, at: usize) {
+        let Member { store, applied, .. } = &mut self.members[at];
+        for entry in &self.log[std::mem::replace(applied, self.log.len())..] {
+            match *entry {
+                Entry::Put(key) => _ = store.write().put(vec![key].into(), "v".into(), 0),
+                Entry::Delete(key) => _ = store.write().delete_range(&[key], b""),
+                Entry::Compact(revision) => _ = store.compact(revision).map(|_| store.compact_step(3)),
+            }
+        }
+    }
+
+    /// A linearizable read.
+    fn read(&mut self, at: usize) -> Result<(), EtcdError> {
+        if 2 * self.members[..self.voters].iter().filter(|voter| voter.is_up).count() <= self.voters {
+            return Err(EtcdError::Timeout);
+        }
+        self.catch_up(at);
+        Ok(())
+    }
+
+    fn answer(&mut self, at: usize, revision: i64) -> Option<Hashed> {
+        let Member { is_up, is_etcd, .. } = self.members[at];
+        if !is_up || !is_etcd && revision == 0 && self.read(at).is_err() {
+            return None;
+        }
+        let view = self.members[at].view();
+        let whole = view.hash_kv(revision).ok().map(|kv| Hashed { kv, revision: view.rev() });
+        assert!(is_etcd || data_check::hash(&view, revision) == whole, "the kept digests are wrong");
+        whole
+    }
+
+    /// Carries out one action of a member's job, with writes between the answers of the voters.
+    fn step(&mut self, at: usize, writes_permille: u64, random: &mut Random) {
+        if !self.members[at].is_up || self.members[at].is_etcd {
+            return;
+        }
+        let action = std::mem::replace(&mut self.members[at].action, Action::Rest);
+        note!("  member {}: {action:?}", at + 1);
+        let (took_ms, outcome) = match action {
+            Action::Rest => (self.members[at].job.interval_ms(), Outcome::Due),
+            Action::AwaitElection { term, most_ms } => {
+                (most_ms * u64::from(term == self.term), Outcome::Led(self.term))
+            }
+            Action::CatchUp => (1, Outcome::Answered(self.read(at))),
+            Action::AskVoters { revision, .. } => {
+                if revision != 0 {
+                    reached("recount");
+                }
+                let answers = (0..self.voters).filter(|voter| *voter != at).map(|voter| {
+                    if random.permille(writes_permille) {
+                        self.write(random);
+                    }
+                    (voter as u64 + 1, self.answer(voter, revision))
+                });
+                (1, Outcome::Peers(answers.collect()))
+            }
+            Action::Compare(round) => (1, Outcome::Compared(round.compare(&self.members[at].view()))),
+            Action::Propose(request) => {
+                assert!(*request == alarm(0) && at < self.voters, "{request:?}");
+                self.is_alarmed = true;
+                (1, Outcome::Answered(Ok(())))
+            }
+            other => unreachable!("this job does not ask for {other:?}"),
+        };
+        let (member, mut notes) = (&mut self.members[at], Vec::new());
+        member.now.0 += took_ms;
+        let raised = self.is_alarmed.then_some(AlarmMember { member_id: 0, alarm: AlarmType::Corrupt as i32 });
+        let facts = Facts {
+            now: member.now,
+            leads: false,
+            usage: Usage::of(&member.view()),
+            alarms: raised.into_iter().collect(),
+            tenants: Arc::default(),
+            membership: self.membership.clone(),
+            lags: false,
+            is_disk_full: false,
+            turn_ttl_s: None,
+        };
+        member.action = member.job.step(&facts, outcome, &mut notes);
+        for note in notes {
+            let Note::DataChecked(finding) = note else { unreachable!("{note:?}") };
+            self.judge(at, &finding);
+        }
+    }
+
+    fn judge(&mut self, at: usize, finding: &Finding) {
+        note!("  {finding:?}");
+        let (own, origin_of) = (self.members[at].origin, |id: &u64| self.members[*id as usize - 1].origin);
+        match finding {
+            Finding::Undecided { .. } => reached("undecided"),
+            Finding::Confirmed { differing } if differing.is_empty() => {}
+            Finding::Confirmed { differing } | Finding::Split { differing } => {
+                assert!(differing.iter().all(|id| origin_of(id) != own), "a false alarm");
+                reached(if matches!(finding, Finding::Split { .. }) { "split" } else { "confirmed beside other data" });
+            }
+            Finding::Outvoted { by } => {
+                let most = self.majority().filter(|most| *most != own);
+                assert!(by.iter().all(|id| Some(origin_of(id)) == most), "it is not outvoted");
+                reached("outvoted");
+                (self.members[at].is_outvoted, self.members[at].is_up) = (true, false);
+            }
+        }
+    }
+}
+
+impl Member {
+    fn new(id: u64, origin: Origin, is_etcd: bool) -> Member {
+        let (mut store, _backend) = Store::open(Arc::new(MemDisk::new()), "db", Options::default()).expect("a store");
+        store.write().put("key".into(), "old".into(), 0);
+        if origin != Origin::Older {
+            store.write().put("key".into(), format!("{origin:?}").into(), 0);
+        }
+        let (job, action) = (DataCheckJob::new(id, INTERVAL_MS, 0), Action::Rest);
+        let (is_up, is_outvoted) = (true, false);
+        Member { origin, is_etcd, is_up, is_outvoted, store, _backend, applied: 0, job, action, now: Instant(0) }
+    }
+
+    fn view(&mut self) -> Arc<View> {
+        self.store.publish(self.applied as u64)
+    }
+}
+
+#[test]
+fn equals_its_model() {
+    search::equals_its_model::<Comparisons>();
+}
+
+#[test]
+fn finds_its_mutants() {
+    search::finds_its_mutants::<Comparisons>();
+}
+
+/// The store has no cache, so each page that a hash needs is read from the disk.
+#[test]
+fn a_large_store_pays_by_its_changes() {
+    const KEYS: u64 = 100_000;
+    for is_compacted in [false, true] {
+        let (disk, options) = (MemDisk::new(), Options { cache_bytes: 0, ..Options::default() });
+        let (mut store, mut backend) = Store::open(Arc::new(disk.clone()), "db", options).expect("a store");
+        let mut reads_after = |keys: &mut dyn Iterator<Item = u64>, compacts: bool| {
+            keys.for_each(|key| _ = store.write().put(format!("/pods/{key}").into(), vec![1; 100].into(), 0));
+            if compacts {
+                store.compact(store.revision()).expect("a compaction");
+            }
+            let batch = store.seal().expect("a batch");
+            store.committed(backend.commit(&batch).expect("a commit"));
+            let (view, before) = (store.publish(0), disk.counters().reads);
+            let hashed = data_check::hash(&view, 0).expect("a hash");
+            let reads = disk.counters().reads - before;
+            assert_eq!(Ok(hashed.kv), view.hash_kv(0));
+            reads
+        };
+        let first = reads_after(&mut (0..KEYS), is_compacted);
+        let later = reads_after(&mut (0..KEYS).step_by(KEYS as usize / 10), false);
+        println!("compacted: {is_compacted}; the first hash makes {first} reads, and that after 10 writes {later}");
+        assert!(20 * later < first, "{later} reads after 10 writes, and {first} for all keys");
+    }
+}
