@@ -1,12 +1,7 @@
-//! Compares the keys and values of both sides, page by page, and writes or prints the difference.
+//! Compares the keys and values of both sides, page by page, and prints the difference for `--check`.
 //!
 //! A side is read at one revision. If that is compacted meanwhile, the remaining pages are read at the newest one, so
 //! each comparison ends. The watch then finds its revision compacted, too, and asks for another comparison.
-//!
-//! Clients may have moved to the destination while the mirror still runs. So only the first comparison, and one after
-//! a proven restore, overwrites everything. Any other one copies what the source has changed, as the watch would have,
-//! and corrects what the mirror itself has written. A restored source must not roll back a destination that others have
-//! changed. So the mirror then [holds](hold), and if a restore is only possible, it takes back none of its own writes.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -17,10 +12,10 @@ use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
 use tokio::time::{Instant, sleep};
 
-use super::side::{DENIED, History, Side};
-use super::{Mirror, PRINT_INTERVAL};
+use super::Mirror;
+use super::side::{DENIED, Side};
 use crate::client::block_on;
-use crate::commands::difference::{COMPACTED, FUTURE, Keys, Page, Pair, TOO_LARGE, WRITE_BYTES, says};
+use crate::commands::difference::{COMPACTED, FUTURE, Keys, Page, Pair, TOO_LARGE, says};
 use crate::commands::snapshot::failed;
 use crate::commands::undo::shown;
 use crate::progress::Stages;
@@ -35,24 +30,22 @@ const SHOWN_KEYS: usize = 20;
 const AWAITED_KEYS: usize = 10_000;
 const AWAIT_PAUSE: Duration = Duration::from_millis(100);
 const KINDS: [&str; 3] = ["missing", "different", "surplus"];
-/// If the copy has over this many times the source's keys, pruning needs evidence that the source has deleted them.
-const SUSPECT_RATIO: u64 = 10;
 
 /// Keys that a comparison has left as they are.
 #[derive(Default)]
-struct Kept {
+pub(super) struct Kept {
     count: u64,
     example: Option<String>,
 }
 
 /// Reads all mirrored keys of one side.
-struct Reader<'a> {
+pub(super) struct Reader<'a> {
     side: &'a Side,
     /// 0 is the newest.
     revision: Cell<i64>,
     limit: Cell<i64>,
     /// The number of keys at the first page. 0 if all were deleted since.
-    total: Cell<u64>,
+    pub(super) total: Cell<u64>,
     /// Whether keys that the user may not read count as missing.
     is_optional: bool,
 }
@@ -143,129 +136,15 @@ impl Mirror {
         }
         Ok(arrived)
     }
-
-    /// Makes the destination equal to the source. If possible, this happens at the revision that has been mirrored,
-    /// so that the watch delivers all later deletions, which need no `--prune`.
-    pub(super) fn converge(&mut self) -> Result<(), Failure> {
-        self.progress.resume_at(0);
-        self.destination.refresh()?;
-        if self.next > 0 && self.source.history.get() == History::Restored {
-            self.probe_destination()?;
-            if self.destination.history.get() != History::Restored && !self.destination.owns(None) {
-                hold();
-            }
-        }
-        let has_moved = !self.source.is_intact() && self.have_others_written()?;
-        let copied = self.source.witnessed().min(self.next - 1);
-        let histories = [&self.source, &self.destination].map(|side| {
-            side.witness.take();
-            side.history.replace(History::Intact)
-        });
-        let overwrites = self.next == 0 || histories.contains(&History::Restored);
-        if overwrites {
-            self.destination.take_over();
-        } else if has_moved {
-            self.destination.give_up();
-        }
-        let mirrored = RangeRequest { revision: self.next - 1, count_only: true, ..self.source.all() };
-        let is_readable = self.next > 1 && self.source.range(mirrored).is_ok();
-        let revision = if is_readable { self.next - 1 } else { self.source.header()?.revision };
-        self.source.reached.set(revision);
-        let source = Reader::new(&self.source, revision);
-        let copy = Reader { is_optional: !self.plan.prunes, ..Reader::new(&self.destination, 0) };
-        let (mut batch, mut batch_bytes, mut pruned) = (Vec::new(), 0, 0u64);
-        let (mut surplus, mut foreign) = (Kept::default(), Kept::default());
-        let mut is_wiped = self.was_wiped.then_some(true);
-        walk(&source, &copy, |(name, wanted, found)| {
-            if wanted.is_none() && (is_wiped.is_none() || source.total.get() == 0) {
-                is_wiped = Some(self.seems_wiped(&source, copy.total.get(), revision, overwrites)?);
-            }
-            let may_prune = self.plan.prunes && is_wiped == Some(false) && self.source.is_intact();
-            let is_new = wanted.as_ref().is_some_and(|kv| kv.mod_revision > copied);
-            let change = self.destination.change(&name, wanted.as_ref().map(|kv| &kv.value));
-            match (&wanted, &found) {
-                // A lease at the destination would delete the key there.
-                (Some(wanted), Some(found)) if wanted.value == found.value && found.lease == 0 => {
-                    // etcdctl's count begins with the number of all keys.
-                    self.progress.count(usize::from(self.next == 0));
-                }
-                (None, _) if !may_prune => surplus.add(&change),
-                _ if !(overwrites || is_new || self.destination.owns(found.as_ref())) => foreign.add(&change),
-                _ => {
-                    if batch.len() == self.plan.ops_max || batch_bytes + change.encoded_len() > WRITE_BYTES {
-                        self.flush(&mut batch)?;
-                        batch_bytes = 0;
-                    }
-                    pruned += u64::from(wanted.is_none());
-                    batch_bytes += change.encoded_len();
-                    batch.push(change);
-                }
-            }
-            Ok(())
-        })?;
-        self.flush(&mut batch)?;
-        self.was_wiped = is_wiped == Some(true);
-        if self.plan.prunes {
-            say_error(&format!("keys pruned at the destination: {pruned}"));
-        }
-        if self.source.is_intact() {
-            let advice = match self.was_wiped {
-                true => "The source may have lost its data, so this run does not prune; `del` deletes them",
-                false => "They stay; --prune deletes them",
-            };
-            surplus.warn("only the destination has", advice);
-        }
-        foreign.warn(
-            "others may have changed at the destination",
-            "They stay. If clients have moved there, stop the mirror; a new start without --rev overwrites them",
-        );
-        self.next = revision + 1;
-        Ok(())
-    }
-
-    /// Whether the copy has a key that another client may have written.
-    fn have_others_written(&self) -> Result<bool, Failure> {
-        if self.destination.owns(None) {
-            return Ok(false);
-        }
-        let mut is_found = false;
-        let read = Reader::new(&self.destination, 0).each(|kv| is_found |= !self.destination.owns(Some(kv)));
-        read.map(|()| is_found).or_else(|why| if says(&why, DENIED) { Ok(true) } else { Err(why) })
-    }
-
-    /// For `--rev`, which begins without a comparison. Asked for its newest key, etcd would load all keys at once.
-    pub(super) fn find_witness(&self) -> Result<(), Failure> {
-        Reader::new(&self.source, 0).count_updates().map(drop)
-    }
-
-    /// Whether the source is empty, or lacks nearly all of the copy's keys without a sign that it has deleted them.
-    fn seems_wiped(&self, source: &Reader<'_>, copy_keys: u64, revision: i64, is_anew: bool) -> Result<bool, Failure> {
-        let keys = source.total.get();
-        if keys == 0 || keys * SUSPECT_RATIO >= copy_keys {
-            return Ok(keys == 0);
-        }
-        // One revision can delete them all. Then an earlier one has them, unless it is compacted.
-        let had_them = (0..revision.max(1).ilog2() + 1).any(|step| {
-            let earlier = RangeRequest { revision: revision - (1 << step), count_only: true, ..self.source.all() };
-            self.source.range(earlier).is_ok_and(|answer| answer.count as u64 * 2 >= copy_keys)
-        });
-        // Heartbeats outside the prefix would pass for the revisions of lost keys.
-        if had_them || is_anew && !self.source.prefix.is_empty() {
-            return Ok(!had_them);
-        }
-        // The lost keys took a revision each, or at most those that were mirrored. Heartbeats do not count.
-        let needed = ((copy_keys - keys) as i64).min(if is_anew { i64::MAX } else { self.next - 1 });
-        Ok(revision - Reader::new(&self.source, revision).count_updates()? < needed)
-    }
 }
 
 impl Kept {
-    fn add(&mut self, change: &KeyValue) {
+    pub(super) fn add(&mut self, change: &KeyValue) {
         self.count += 1;
         self.example.get_or_insert_with(|| shown(&change.key));
     }
 
-    fn warn(&self, which: &str, advice: &str) {
+    pub(super) fn warn(&self, which: &str, advice: &str) {
         if let Some(key) = &self.example {
             say_error(&format!("Warning: keys that {which}: {}, such as {key}. {advice}.", self.count));
         }
@@ -273,8 +152,13 @@ impl Kept {
 }
 
 impl<'a> Reader<'a> {
-    fn new(side: &'a Side, revision: i64) -> Reader<'a> {
+    pub(super) fn new(side: &'a Side, revision: i64) -> Reader<'a> {
         Reader { side, revision: revision.into(), limit: 16.into(), total: 0.into(), is_optional: false }
+    }
+
+    /// Reads the newest keys of the copy. Unless `is_needed`, a user who may only write finds none.
+    pub(super) fn of_copy(side: &'a Side, is_needed: bool) -> Reader<'a> {
+        Reader { is_optional: !is_needed, ..Reader::new(side, 0) }
     }
 
     fn keys(&self) -> Keys<'_> {
@@ -282,12 +166,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads all keys, and returns how often they were overwritten.
-    fn count_updates(&self) -> Result<i64, Failure> {
+    pub(super) fn count_updates(&self) -> Result<i64, Failure> {
         let mut updates = 0;
         self.each(|kv| updates += kv.version - 1).map(|()| updates)
     }
 
-    fn each(&self, mut visit: impl FnMut(&KeyValue)) -> Result<(), Failure> {
+    pub(super) fn each(&self, mut visit: impl FnMut(&KeyValue)) -> Result<(), Failure> {
         let (mut keys, mut none) = (self.keys(), Keys::new(Bytes::new(), 0, |_| Ok(Page::default())));
         while let Some((_, Some(kv), _)) = keys.next_with(&mut none)? {
             visit(&kv);
@@ -313,7 +197,12 @@ impl<'a> Reader<'a> {
                 Err(why) if says(&why, TOO_LARGE) && limit > 1 => self.limit.set((limit / 16).max(1)),
                 Err(why) if (says(&why, COMPACTED) || says(&why, FUTURE)) && revision > 0 => self.revision.set(0),
                 Err(why) if says(&why, DENIED) && self.is_optional => {
-                    say_error("Warning: the destination's user may not read the copy, so all keys count as missing.");
+                    if !side.is_blind.replace(true) {
+                        say_error(
+                            "Warning: the destination's user may not read the copy, so all keys count as missing, and \
+                             the writes of other clients are not protected.",
+                        );
+                    }
                     return Ok(Page::default());
                 }
                 Err(why) => return Err(why),
@@ -332,18 +221,7 @@ fn is_copy(wanted: Option<&KeyValue>, found: Option<&KeyValue>, lasting: &mut Ke
     is_equal
 }
 
-/// Copies nothing more. After an exit, a supervisor would start the mirror again, which overwrites everything.
-fn hold() -> ! {
-    loop {
-        say_error(
-            "Warning: the source was restored, and others may have written at the destination, so nothing is copied. \
-             If clients have moved there, stop the mirror. Otherwise start it again without --rev.",
-        );
-        block_on(async { sleep(PRINT_INTERVAL).await });
-    }
-}
-
-fn walk(
+pub(super) fn walk(
     source: &Reader<'_>,
     copy: &Reader<'_>,
     mut visit: impl FnMut(Pair) -> Result<(), Failure>,

@@ -68,6 +68,9 @@ impl Mirror {
                     return Ok(true);
                 }
                 self.correct_late_writes()?;
+                if self.destination.ledger.borrow().needs_audit() {
+                    self.audit(false)?;
+                }
                 probe_at = Instant::now() + PROBE_INTERVAL;
             }
             let Ok(answer) = block_on(async { timeout_at(probe_at, answers.message()).await }) else { continue };

@@ -1,8 +1,8 @@
 //! Corrects writes that arrive late.
 //!
-//! A txn without an answer is sent again, but the first one may still be in a stalled link or a frozen member. It then
-//! overwrites whatever the mirror has written since. A comparison in the txn could not prevent that for a key that has
-//! been deleted again. So the mirror remembers such txns, and looks for their values when a revision is not its own.
+//! A txn without an answer is sent again, but the first one may still be in a stalled link or a frozen member. Its
+//! compares protect the keys that the mirror has written since, but not those that it has deleted. So the mirror
+//! remembers such txns, and looks for their values when a revision is not its own.
 
 use lockstep_proto::mvccpb::KeyValue;
 
@@ -19,7 +19,8 @@ impl Mirror {
                 continue;
             };
             let has_arrived = |(change, found): &(KeyValue, Option<KeyValue>)| {
-                is_made(change, found.as_ref()) && !destination.owns(found.as_ref())
+                let ledger = destination.ledger.borrow();
+                is_made(change, found.as_ref()) && found.as_ref().is_none_or(|kv| ledger.is_foreign(kv))
             };
             let arrived = Vec::from_iter(txn.into_iter().zip(found).filter(has_arrived).map(|(change, _)| change));
             let name = |change: &KeyValue| change.key.slice(destination.prefix.len()..);
@@ -44,6 +45,6 @@ impl Mirror {
 }
 
 /// Whether a key is in the state in which this change leaves it.
-fn is_made(change: &KeyValue, key: Option<&KeyValue>) -> bool {
+pub(super) fn is_made(change: &KeyValue, key: Option<&KeyValue>) -> bool {
     key.map(|kv| &kv.value) == (change.version > 0).then_some(&change.value)
 }

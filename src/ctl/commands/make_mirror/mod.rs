@@ -5,8 +5,11 @@
 //! destination, the write is repeated, which may add revisions.
 //!
 //! ```text
-//! side     requests to one cluster, whether it was restored, and which revisions the mirror wrote
-//! compare  writes the difference, or prints it for `--check`
+//! side     requests to one cluster, and whether it was restored
+//! ledger   which keys at the destination are the mirror's
+//! write    changes only those
+//! compare  reads both sides, and prints the difference for `--check`
+//! converge writes the difference
 //! follow   copies the events of the watch
 //! codec    decodes them one at a time
 //! late     corrects a write that arrives after its repetition
@@ -14,9 +17,12 @@
 
 mod codec;
 mod compare;
+mod converge;
 mod follow;
 mod late;
+mod ledger;
 mod side;
+mod write;
 
 use std::io::IsTerminal;
 use std::sync::Arc;
@@ -25,11 +31,13 @@ use std::time::Duration;
 
 use lockstep_proto::mvccpb::KeyValue;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, interval, interval_at};
+use tokio::time::{Instant, interval, interval_at, sleep};
 
 use self::side::{DENIED, Side};
+use self::write::Unwritten;
 use super::difference::says;
 use super::snapshot::failed;
+use super::undo::shown;
 use crate::client::{Client, Log, block_on, runtime};
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::interrupt::die_of;
@@ -53,7 +61,7 @@ pub static FLAGS: &[Flag] = &[
         "",
         "password to log in with at the destination (--dest-user is only the name then)",
     ),
-    flag("prune", Kind::Bool, "false", "delete the keys below the destination's prefix that the source lacks"),
+    flag("prune", Kind::Bool, "false", "also delete keys that the source lacks and the mirror has not written"),
     flag("check", Kind::Bool, "false", "compare, change no key, and exit with 0 only if the copy has caught up"),
 ];
 pub static LONG: &str =
@@ -160,10 +168,11 @@ impl Mirror {
         self.connect()?;
         let (from, newest) = (self.plan.from, self.source.header()?.revision);
         let mut has_compared = from == 0 || self.plan.prunes;
+        self.destination.take_over(!has_compared)?;
         if has_compared {
             self.converge()?;
         } else {
-            self.find_witness()?;
+            self.resume()?;
         }
         if !has_compared && newest < from - 1 {
             say_error(&format!(
@@ -223,10 +232,28 @@ impl Mirror {
     }
 
     fn flush(&self, changes: &mut Vec<KeyValue>) -> Result<(), Failure> {
-        self.destination.write(changes)?;
+        match self.destination.write(changes) {
+            Ok(()) => {}
+            Err(Unwritten::Failed(failure)) => return Err(failure),
+            Err(Unwritten::Conflict(kv)) => {
+                self.hold(&format!("another client has written {} at the destination", shown(&kv.key)))
+            }
+        }
         self.progress.count(changes.len());
         changes.clear();
         Ok(())
+    }
+
+    /// Copies nothing more. After an exit, a supervisor would start the mirror again, which overwrites everything.
+    fn hold(&self, why: &str) -> ! {
+        self.progress.resume_at(0);
+        loop {
+            say_error(&format!(
+                "Warning: {why}, so nothing is copied. If clients have moved there, stop the mirror. Otherwise start it \
+                 again without --rev, which overwrites their keys."
+            ));
+            block_on(async { sleep(PRINT_INTERVAL).await });
+        }
     }
 
     fn publish(&self) {

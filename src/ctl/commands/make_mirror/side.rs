@@ -1,19 +1,19 @@
 //! The source or the destination of a mirror: requests that outlast an outage, and the detection of a restore.
 //!
-//! A restored cluster uses old revisions for new changes, and may have passed its old revision when the mirror
-//! reconnects. So each side remembers the newest change that the mirror has seen, its *witness*, and looks for it
-//! after each failure. A history that contradicts the witness proves a restore. If the witness is compacted, or older
-//! than the revision that the mirror has reached, the side is only *in doubt*.
+//! A restored Lockstep leaps ahead, unless it was told to keep its revision. A restored etcd uses old revisions for new
+//! changes, and may have passed its old revision when the mirror reconnects. So each side remembers the newest change
+//! that the mirror has seen, its *witness*, and looks for it after each failure. A leap, or a history that contradicts
+//! the witness, proves a restore. If the witness is compacted, or older than the revision that the mirror has reached,
+//! the side is only *in doubt*.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use lockstep_host::client::{Channel, kv, maintenance};
 use lockstep_proto::etcdserverpb::request_op::Request::RequestRange;
-use lockstep_proto::etcdserverpb::response_op::Response::{ResponseDeleteRange, ResponseRange};
+use lockstep_proto::etcdserverpb::response_op::Response::ResponseRange;
 use lockstep_proto::etcdserverpb::{
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, StatusRequest, TxnRequest, TxnResponse,
 };
@@ -22,8 +22,9 @@ use prost::Message;
 use tokio::time::{Instant, sleep};
 use tonic::{Response, Status};
 
+use super::ledger::Ledger;
 use crate::client::{Client, RETRY_PAUSE, block_on, is_transient, never, stream_error};
-use crate::commands::difference::{COMPACTED, FUTURE, TOO_LARGE, operation, put_of, says};
+use crate::commands::difference::{COMPACTED, FUTURE, TOO_LARGE, says};
 use crate::commands::snapshot::failed;
 use crate::commands::widen;
 use crate::{Failure, missing};
@@ -34,11 +35,8 @@ const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
 const LOGINS_MAX: u32 = 3;
 /// A larger response with several keys is dropped unread.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// Older runs of the mirror's revisions are forgotten, and count as written by others.
-const RUNS_MAX: usize = 1 << 16;
-/// Older txns without an answer are forgotten. Another client may write the same value, which would look like theirs.
-const UNANSWERED_MAX: usize = 16;
-const UNANSWERED_LIMIT: Duration = Duration::from_secs(30 * 60);
+/// Only a restore or a recovery raises the term by so much: elections would need more than a day.
+const TERM_LEAP: u64 = 100_000;
 
 /// What is known about a side's history since the last comparison began.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,11 +59,12 @@ pub(super) struct Side {
     pub failures: Cell<u64>,
     /// Whether requests wait for the cluster without a time limit.
     is_patient: bool,
-    /// The revisions that the mirror has written or may overwrite, as ascending runs.
-    own: RefCell<VecDeque<Range<i64>>>,
+    pub ledger: RefCell<Ledger>,
+    /// Whether the user may only write.
+    pub is_blind: Cell<bool>,
     /// The txns of which an attempt got no answer, and the revision up to which they were looked for.
-    unanswered: RefCell<VecDeque<(Instant, Vec<KeyValue>)>>,
-    looked_at: Cell<i64>,
+    pub unanswered: RefCell<VecDeque<(Instant, Vec<KeyValue>)>>,
+    pub looked_at: Cell<i64>,
     /// The revision at which the connection was given up, until the history has been verified.
     lost_at: Cell<Option<i64>>,
     last_header: Cell<Option<ResponseHeader>>,
@@ -83,7 +82,8 @@ impl Side {
             reached: Cell::new(0),
             failures: Cell::new(0),
             is_patient,
-            own: RefCell::default(),
+            ledger: RefCell::default(),
+            is_blind: Cell::new(false),
             unanswered: RefCell::default(),
             looked_at: Cell::new(0),
             lost_at: Cell::default(),
@@ -119,45 +119,6 @@ impl Side {
         }
     }
 
-    /// Writes the changes in one txn. A txn that is too large is split, down to the plain put that once wrote a value.
-    pub(super) fn write(&self, changes: &[KeyValue]) -> Result<(), Failure> {
-        let Some(last) = changes.last() else { return Ok(()) };
-        let op = |kv: &KeyValue| RequestOp { request: Some(operation(&kv.key, (kv.version > 0).then_some(kv))) };
-        let request = TxnRequest { success: changes.iter().map(op).collect(), ..Default::default() };
-        let (before, failures) = (self.revision(), self.failures.get());
-        let (header, made) = match self.txn(&request) {
-            Err(failure) if says(&failure, TOO_LARGE) && changes.len() > 1 => {
-                return changes.chunks(changes.len().div_ceil(2)).try_for_each(|half| self.write(half));
-            }
-            Err(failure) if says(&failure, TOO_LARGE) && last.version > 0 => {
-                (self.repeat(|| self.once(&put_of(last), async |to, put| kv(to).put(put).await))?.header, Some(last))
-            }
-            Err(failure) => return Err(failure),
-            Ok(answer) => {
-                let is_idle = |op: &ResponseOp| matches!(&op.response, Some(ResponseDeleteRange(d)) if d.deleted == 0);
-                (answer.header, changes.iter().zip(&answer.responses).rfind(|(_, op)| !is_idle(op)).map(|(kv, _)| kv))
-            }
-        };
-        self.observe(header)?;
-        let revision = self.revision();
-        if self.failures.get() > failures {
-            let mut unanswered = self.unanswered.borrow_mut();
-            unanswered.push_front((Instant::now(), changes.to_vec()));
-            unanswered.truncate(UNANSWERED_MAX);
-        }
-        // Attempts without an answer may have made revisions, too.
-        for mod_revision in (before + 1..=revision).take((self.failures.get() - failures) as usize) {
-            let attempt = KeyValue { mod_revision, ..last.clone() };
-            if self.repeat(|| self.has(&attempt)).unwrap_or(false) {
-                self.record(&attempt);
-            }
-        }
-        if let Some(made) = made {
-            self.record(&KeyValue { mod_revision: revision, ..made.clone() });
-        }
-        Ok(())
-    }
-
     /// Reads the revision with an empty txn, which needs no permission. That is serializable, so it may lag.
     pub(super) fn refresh(&self) -> Result<(), Failure> {
         let header = self.txn(&TxnRequest::default())?.header;
@@ -165,28 +126,10 @@ impl Side {
     }
 
     /// Lets the mirror overwrite all that has been written so far.
-    pub(super) fn take_over(&self) {
-        self.own.replace(std::iter::once(0..self.revision() + 1).collect());
-    }
-
-    /// Makes all that has been written so far count as the writes of others.
-    pub(super) fn give_up(&self) {
-        self.own.take();
-    }
-
-    /// Whether no other client can have left a key in this state. Any of their revisions may have deleted a key.
-    pub(super) fn owns(&self, found: Option<&KeyValue>) -> bool {
-        let (first, last) = found.map_or((0, self.revision()), |kv| (kv.mod_revision, kv.mod_revision));
-        self.owns_all(first, last)
-    }
-
-    /// The txns that may still have been on their way, if a revision since the last call is not the mirror's own.
-    pub(super) fn unanswered_after_others(&self) -> Vec<Vec<KeyValue>> {
-        let (first, last) = (self.looked_at.replace(self.revision()) + 1, self.revision());
-        let mut unanswered = self.unanswered.borrow_mut();
-        unanswered.retain(|(since, _)| since.elapsed() < UNANSWERED_LIMIT);
-        let have_others_written = first <= last && !self.owns_all(first, last);
-        unanswered.iter().filter(|_| have_others_written).map(|(_, txn)| txn.clone()).collect()
+    pub(super) fn take_over(&self, had_others: bool) -> Result<(), Failure> {
+        self.refresh()?;
+        self.ledger.replace(Ledger::new(self.revision(), had_others));
+        Ok(())
     }
 
     /// The newest state of each key.
@@ -238,32 +181,15 @@ impl Side {
         self.client.deadline().max(Instant::now() + if self.is_patient { ATTEMPT_LIMIT } else { Duration::ZERO })
     }
 
-    fn revision(&self) -> i64 {
+    pub(super) fn revision(&self) -> i64 {
         self.last_header.get().unwrap_or_default().revision
-    }
-
-    fn owns_all(&self, first: i64, last: i64) -> bool {
-        let own = self.own.borrow();
-        own.get(own.partition_point(|run| run.end <= last)).is_some_and(|run| run.start <= first)
-    }
-
-    fn record(&self, written: &KeyValue) {
-        self.remember(written);
-        let (mut own, revision) = (self.own.borrow_mut(), written.mod_revision);
-        match own.back_mut() {
-            Some(run) if run.end >= revision => run.end = revision + 1,
-            _ => own.push_back(revision..revision + 1),
-        }
-        if own.len() == RUNS_MAX {
-            own.pop_front();
-        }
     }
 
     fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Failure> {
         self.repeat(|| self.once(request, async |to, txn| kv(to).txn(txn).await))
     }
 
-    fn repeat<A>(&self, attempt: impl Fn() -> Result<Option<A>, Failure>) -> Result<A, Failure> {
+    pub(super) fn repeat<A>(&self, attempt: impl Fn() -> Result<Option<A>, Failure>) -> Result<A, Failure> {
         let deadline = if self.is_patient { never() } else { self.client.deadline() };
         while Instant::now() < deadline {
             if let Some(lost_at) = self.lost_at.get() {
@@ -290,7 +216,7 @@ impl Side {
         let witness = self.witness.borrow().clone();
         let key = witness.as_ref().map_or(self.all().key, |kv| kv.key.clone());
         let Some(newest) = self.read(&key, 0)? else { return Ok(None) };
-        // A log entry makes at most one revision, so only `--bump-revision` adds twice as many as the log has.
+        // A log entry makes at most one revision, so only a restore adds twice as many as the log has.
         match self.once(&StatusRequest {}, async |to, status| maintenance(to).status(status).await) {
             Ok(None) => return Ok(None),
             Ok(Some(status)) if (1..(self.revision() - lost_at) / 2).contains(&(status.raft_index as i64)) => {
@@ -312,7 +238,7 @@ impl Side {
     }
 
     /// Whether the history has this change. `None` if the connection has failed.
-    fn has(&self, change: &KeyValue) -> Result<Option<bool>, Failure> {
+    pub(super) fn has(&self, change: &KeyValue) -> Result<Option<bool>, Failure> {
         Ok(match self.read(&change.key, change.mod_revision)? {
             Some(None) if change.version == 0 => {
                 self.read(&change.key, change.mod_revision - 1)?.map(|kv| kv.is_some())
@@ -338,7 +264,7 @@ impl Side {
     }
 
     /// `None` if the request may pass later. The client's own retries would hide that it has reconnected.
-    fn once<Q: Message + Clone, A, F: Future<Output = Result<Response<A>, Status>>>(
+    pub(super) fn once<Q: Message + Clone, A, F: Future<Output = Result<Response<A>, Status>>>(
         &self,
         request: &Q,
         send: impl Fn(Channel, Q) -> F,
@@ -368,10 +294,11 @@ impl Side {
     }
 
     /// All requests are linearizable, so only a restore lowers the revision.
-    fn observe(&self, header: Option<ResponseHeader>) -> Result<(), Failure> {
+    pub(super) fn observe(&self, header: Option<ResponseHeader>) -> Result<(), Failure> {
         let Some(now) = header else { return Ok(()) };
         let before = self.last_header.get().unwrap_or(now);
-        if now.revision < before.revision || now.cluster_id != before.cluster_id {
+        let has_leapt = before.raft_term > 0 && now.raft_term.saturating_sub(before.raft_term) > TERM_LEAP;
+        if has_leapt || now.revision < before.revision || now.cluster_id != before.cluster_id {
             self.history.set(History::Restored);
         }
         if now.cluster_id == before.cluster_id {

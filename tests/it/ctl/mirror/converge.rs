@@ -19,6 +19,9 @@ use crate::util::process::{self, Process};
 use crate::util::request::{get_all, put};
 use crate::util::wait::eventually;
 
+/// The first one leaps ahead. The second one uses revisions again, as etcd does.
+const RESTORES: [&str; 2] = ["restore", "restore --keep-revision"];
+
 /// A source, a destination, and the mirror between them.
 struct Sites {
     mirror: Option<Process>,
@@ -169,10 +172,25 @@ fn a_restored_source_is_compared_again() {
 }
 
 #[test]
-fn a_restored_destination_is_compared_again() {
+fn a_restored_destination_catches_up_unless_others_have_changed_its_keys() {
+    for restore in RESTORES.map(|restore| format!("copy {restore}")) {
+        let held = "says nothing is copied; copy holds a=1 b=5";
+        check(&[
+            &format!("copy save; start; equal; {restore}; equal"),
+            &format!("copy put a 0; copy save; start; equal; {restore}; equal"),
+            &format!("start; equal; copy save; put a 2; del b; put c 1; equal; {restore}; equal; put a 3; equal"),
+            &format!(
+                "start; equal; copy put x 1; copy save; put a 2; put c 1; copy has c; {restore}; put d 1; \
+                      copy has d; copy holds a=2 b=1 c=1 d=1 x=1"
+            ),
+            &format!("start; equal; copy put b 5; copy save; put c 1; copy has c; {restore}; {held}"),
+            // The client's write gets a revision that was the mirror's, and the mirror has a change on its way.
+            &format!(
+                "start; equal; copy save; put b 2; equal; pause; {restore}; copy put b 5; put b 3; resume; {held}"
+            ),
+        ]);
+    }
     check(&[
-        "copy save; start; equal; copy restore; equal",
-        "copy save; start --prune; equal; pause; copy restore; copy put x 1; copy put y 1; put c 1; resume; equal",
         "copy save; start; watched; copy restore --bump-revision 1000 --mark-compacted; equal",
         // A restart alone costs no comparison, and loses no deletion.
         "start; equal; put c 1; equal; pause; restart; copy restart; del a; resume; equal; never comparing",
@@ -180,22 +198,51 @@ fn a_restored_destination_is_compared_again() {
 }
 
 #[test]
-fn only_a_restore_of_the_destination_undoes_the_writes_of_others() {
+fn the_writes_of_others_stay() {
     let moved = "start --prune; watched; copy del a; copy put b 2; copy put x 2";
     let kept = "says others may have changed at the destination: 3; put z 1; copy has z; copy holds b=2 x=2 z=1";
-    let with_c = "copy holds b=2 c=1 x=2 z=1";
+    let held = "says nothing is copied; copy holds b=2 c=1 x=2";
     check(&[
         &format!("{moved}; copy compact; copy restart; {kept}"),
         &format!("put c 1; del c; {moved}; restart; {kept}"),
+        &format!("{moved}; put c 1; copy has c; put b 3; put z 1; {held}"),
+        &format!("{moved}; put c 1; copy has c; del b; {held}"),
+        "start; watched; copy put b 2; put b 3; says another client has written b; copy holds a=1 b=2",
+        "start; watched; copy put b 2; put b 2; put b 3; equal",
         // A source that was restored, or may have been, does not even take back what the mirror has written.
-        &format!(
-            "{moved}; put c 1; copy has c; pause; restart; del c; put z 1; compact; resume; says others may; {with_c}"
-        ),
-        &format!("save; {moved}; put c 1; copy has c; restore; says nothing is copied; copy holds b=2 c=1 x=2"),
+        &format!("{moved}; put c 1; copy has c; pause; restart; del c; put z 1; compact; resume; {held}"),
+        &format!("save; {moved}; put c 1; copy has c; restore; {held}"),
         "save; start --prune; put b 2; equal; copy del a; restore; says nothing is copied; copy holds b=2",
         // The mirror's deletion finds no key, so it is no witness.
         &format!("{moved}; del a; copy restart; put z 1; copy has z; restart; put y 1; copy has y; never was restored"),
     ]);
+}
+
+#[test]
+fn a_missed_deletion_removes_the_copy_and_no_other_key() {
+    let missed = "pause; restart; del a; put z 1; put z 2; compact; resume; copy has z; copy holds b=1 x=1 z=2";
+    check(&[
+        &format!("copy put x 1; start; watched; {missed}"),
+        &format!("start; watched; copy put x 1; {missed}"),
+        // An earlier mirror has made the copies.
+        &format!("copy put x 1; copy put a 1; start; watched; {missed}"),
+        &format!(
+            "copy put x 1; copy put a 1; copy put b 1; start --rev 4; watched; put b 1; put y 1; copy has y; \
+                  del y; {missed}"
+        ),
+        "save; start; put c 1; equal; restore; equal",
+        "start; equal; wipe; says lost its data; copy holds a=1 b=1",
+    ]);
+}
+
+#[test]
+fn a_user_who_may_only_write_mirrors_until_a_deletion_may_be_missed() {
+    let users = "copy user add root:pw; copy user grant-role root root; copy role add w; copy user add w:pw; \
+                 copy role grant-permission w write a z; copy user grant-role w w; copy auth enable";
+    check(&[&format!(
+        "{users}; start --prefix a --dest-user w:pw; says may not read; watched; put a 2; pause; restart; del a; \
+         put b 2; put b 3; compact; resume; ends 1; says missed deletions"
+    )]);
 }
 
 #[test]
@@ -245,8 +292,12 @@ fn a_write_that_arrives_after_its_repetition_is_corrected() {
         is_armed.store(true, Ordering::SeqCst);
         sites.run(&format!("{held}; {later}; put z 1; copy has z"));
         let (mut member, bytes) = holding.recv().unwrap();
+        let txns = || Page::of(&sites.sides[1].members[0].metrics_url()).value("etcd_server_proposals_applied_total");
+        let before = txns();
         member.write_all(&bytes).unwrap();
-        sites.run("says a late write has outdated; equal");
+        eventually("the late txn is applied", || txns() > before);
+        // Its compares reject it, unless the key is gone.
+        sites.run(if later.starts_with("del") { "says a late write has outdated; equal" } else { "equal" });
     }
 }
 
