@@ -142,8 +142,10 @@ fn a_namespace_returns_from_an_archive_or_a_snapshot() {
         assert!(found.split_whitespace().count() == 3 && ours.iter().all(|key| found.contains(key)), "{found}");
     }
     let other = Cluster::lockstep(1, &[]);
-    let plan = Ctl::of(&other).ok(&format!("undo --prefix / --from {url} --to-time {then} --dry-run"));
-    assert!(plan.contains("Warning: the old state is of cluster") && plan.contains(&then), "{plan}");
+    let foreign = format!("undo --prefix / --from {url} --to-time {then} --yes");
+    assert!(Ctl::of(&other).fails(&foreign, "--allow-other-history").contains("the old state is of cluster"));
+    let said = Ctl::of(&other).ok(&format!("{foreign} --allow-other-history"));
+    assert!(said.contains(&then) && printed(&said, "resume it with").contains("--allow-other-history"), "{said}");
     let as_own = format!("undo --prefix / --archive-url {url} --to-time {then} --yes");
     Ctl::of(&other).fails(&as_own, "--from instead of --archive-url");
     ctl.fails(&format!("archive restore {url} --output old.db"), "old.db exists");

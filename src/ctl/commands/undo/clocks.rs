@@ -2,7 +2,7 @@
 //!
 //! Each member knows when it has applied which revision, since its own start. One that was cut off has applied entries
 //! late, so all members are asked, and the earliest time counts. The result needs a majority of the voters, one of
-//! which has had each write in time, or a member that was following a leader then.
+//! which has had each write in time. A member that was following a leader then gives only an estimate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,6 +27,8 @@ pub(super) struct Unknown {
     why: String,
     /// Whether a jump of a member's clock gives the time two meanings.
     pub is_ambiguous: bool,
+    /// A revision that may be too old. It is good enough for commands that only read.
+    pub estimate: Option<i64>,
 }
 
 /// The members that answer.
@@ -62,13 +64,7 @@ pub(super) fn revision_at(client: &Client, unix_ms: u64, is_relative: bool) -> R
     let answers = clocks.ask(&|clock| format!("time={}", unix_ms.saturating_add_signed(clock.ahead_ms)));
     let (mut claims, mut is_ambiguous) = (Vec::new(), false);
     let blurs_ms = answers.iter().filter(|answer| answer["revision"].is_i64()).map(|answer| answer["blur_ms"].as_i64());
-    if let Some(blur_ms) = blurs_ms.min().flatten().filter(|blur_ms| *blur_ms > TOLERANCE_MS) {
-        say_error(&format!(
-            "Warning: members remember this time only to {:.1} s, so the state may be that much older. Check the \
-             revision with `history`.",
-            blur_ms as f64 / 1e3
-        ));
-    }
+    let blur_ms = blurs_ms.min().flatten().filter(|blur_ms| *blur_ms > TOLERANCE_MS);
     for (clock, answer) in clocks.members.iter().zip(answers) {
         let mut revision = answer["revision"].as_i64();
         // Nobody knows whether the clock was right before its jump or after it.
@@ -85,16 +81,20 @@ pub(super) fn revision_at(client: &Client, unix_ms: u64, is_relative: bool) -> R
         }
         claims.extend(revision.map(|value| Claim { id: clock.id, value, was_current: answer["current"] != false }));
     }
-    match claims.iter().map(|claim| claim.value).max() {
-        Some(revision) if clocks.is_majority(&claims) => return Ok(revision),
-        Some(revision) if clocks.vouch(&claims) => {
-            say_error("Warning: only a minority of the members knows this time. Check the revision with `history`.");
-            return Ok(revision);
-        }
-        Some(revision) => why = format!("those that remember it were cut off or behind, at revision {revision}"),
-        None => {}
-    }
-    Err(Unknown { unix_ms, why, is_ambiguous })
+    let Some(revision) = claims.iter().map(|claim| claim.value).max() else {
+        return Err(Unknown { unix_ms, why, is_ambiguous, estimate: None });
+    };
+    let estimate = clocks.vouch(&claims).then_some(revision);
+    let why = if estimate.is_none() {
+        format!("those that remember it were cut off or behind, at revision {revision}")
+    } else if !clocks.is_majority(&claims) {
+        format!("only a minority of the members remembers it, as revision {revision}, which may be too old")
+    } else if let Some(blur_ms) = blur_ms.filter(|ms| clocks.has_passed(revision, unix_ms.saturating_add_signed(*ms))) {
+        format!("members remember it only to {:.1} s, so revision {revision} may be too old", blur_ms as f64 / 1e3)
+    } else {
+        return Ok(revision);
+    };
+    Err(Unknown { unix_ms, why, is_ambiguous, estimate })
 }
 
 /// The Unix milliseconds at which these revisions were written, as far as the members can vouch for them.
@@ -172,6 +172,12 @@ impl Clocks<'_> {
         let mut in_order = answers.iter();
         self.members.retain(|_| in_order.next().is_some_and(Option::is_some));
         answers.into_iter().flatten().collect()
+    }
+
+    /// Whether a member had applied a later revision by this time.
+    fn has_passed(&mut self, revision: i64, unix_ms: u64) -> bool {
+        let answers = self.ask(&|clock| format!("time={}", unix_ms.saturating_add_signed(clock.ahead_ms)));
+        answers.is_empty() || answers.iter().any(|answer| answer["revision"].as_i64() > Some(revision))
     }
 
     fn is_majority(&self, claims: &[Claim]) -> bool {

@@ -27,6 +27,7 @@ pub(super) const PREFIX: Flag = flag("kubernetes-prefix", Kind::Text, "/registry
 pub(super) const UNCHECKED: Flag =
     flag("skip-deletion-check", Kind::Bool, "false", "go on although Kubernetes may be deleting the namespace");
 
+const TERMINATING: &str = "is Terminating: Kubernetes would delete what returns. Wait until it is gone";
 const DEFAULT_ROOT: &[u8] = b"/registry/";
 
 pub(super) struct Namespaces {
@@ -139,7 +140,7 @@ pub(super) fn check(keys: &[Bytes], olds: &[Option<KeyValue>], now: &State<'_>) 
     for ((key, old), new) in keys.iter().zip(olds).zip(now.get(keys)?) {
         let why = match (phase(old.as_ref()), phase(new.as_ref())) {
             (Phase::Terminating, _) => "was Terminating already then. Choose a moment before its deletion",
-            (_, Phase::Terminating) => "is Terminating: Kubernetes would delete what returns. Wait until it is gone",
+            (_, Phase::Terminating) => TERMINATING,
             (Phase::Absent, Phase::Active | Phase::Encrypted) => {
                 "did not exist then, so all of it would be deleted. Choose another moment"
             }
@@ -158,20 +159,21 @@ pub(super) fn check(keys: &[Bytes], olds: &[Option<KeyValue>], now: &State<'_>) 
     Ok(warnings)
 }
 
-/// Warns if a plan of prefixes and patterns writes to a namespace that is being deleted.
-pub(super) fn warn(changes: &[Change], now: &State<'_>) {
+/// Refuses a plan of prefixes and patterns that writes to a namespace that is being deleted.
+pub(super) fn check_changes(changes: &[Change], now: &State<'_>, is_unchecked: bool) -> Result<(), Failure> {
     let names: BTreeSet<&[u8]> = changes.iter().filter_map(|change| namespace_of(DEFAULT_ROOT, &change.key)).collect();
     let keys: Vec<Bytes> = names.iter().map(|name| key_of(DEFAULT_ROOT, name)).collect();
     // The user may have no right to read these keys.
     for namespace in now.get(&keys).unwrap_or_default().iter().flatten() {
-        if phase(Some(namespace)) == Phase::Terminating {
+        if phase(Some(namespace)) == Phase::Terminating && !is_unchecked {
             let key = shown(&namespace.key);
-            say_error(&format!("Warning: the namespace {key} is Terminating: Kubernetes may delete what returns."));
+            return Err(failed(format!("the namespace {key} {TERMINATING}, or give --{}", UNCHECKED.name)));
         }
     }
     if names.len() > 1 {
         say_error(&format!("Warning: this changes {} namespaces. --kubernetes-namespace names one.", names.len()));
     }
+    Ok(())
 }
 
 fn namespace_of<'a>(root: &[u8], key: &'a [u8]) -> Option<&'a [u8]> {

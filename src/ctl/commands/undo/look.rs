@@ -237,6 +237,7 @@ fn revision(client: &Client, flags: &Flags, name: &str, newest: i64) -> Result<O
         }
         Target::Revision(revision) => Ok(Some(revision)),
         Target::Time { unix_ms } => clocks::revision_at(client, unix_ms, time::is_relative(&flags.text(name)))
+            .or_else(|why| why.estimate.inspect(|_| say_error(&format!("Warning: {why}."))).ok_or(why))
             .map(Some)
             .map_err(|why| failed(format!("{why}. Give a revision, or --archive-url"))),
         _ => Ok(None),

@@ -40,7 +40,7 @@ pub(super) use self::commands::{global_flags, word};
 pub(crate) use self::look::{DIFF, HISTORY};
 use self::plan::Plan;
 use self::selection::Selection;
-use self::source::{Old, Sources};
+use self::source::{OTHER_HISTORY, Old, Sources};
 use self::states::{Change, Comparison, State, Values};
 use super::archive::{self, IDENTITY, INSTANCE, TIMELINE, TO_INDEX, TO_REVISION, TO_TIME};
 use super::confirm::{DRY_RUN, YES, confirm};
@@ -80,6 +80,8 @@ const FLAGS: &[Flag] = &[
     INSTANCE,
     TIMELINE,
     flag("planned-at", Kind::Count, "0", "resume the plan that was made at this revision"),
+    INCLUDE_DELETED,
+    OTHER_HISTORY,
     INCLUDE_LOCKS,
     DRY_RUN,
     YES,
@@ -87,6 +89,8 @@ const FLAGS: &[Flag] = &[
 
 const INCLUDE_LOCKS: Flag =
     flag("include-locks", Kind::Bool, "false", "also undo keys that are named after their live lease, as locks are");
+const INCLUDE_DELETED: Flag =
+    flag("include-deleted", Kind::Bool, "false", "if --planned-at is compacted, also restore keys deleted since then");
 
 /// One run of `undo`.
 struct Undo<'a> {
@@ -156,7 +160,7 @@ impl Undo<'_> {
             return Ok(());
         }
         if namespaces.is_empty() {
-            kubernetes::warn(&plan.changes, &now);
+            kubernetes::check_changes(&plan.changes, &now, flags.bool(kubernetes::UNCHECKED.name))?;
         }
         let deleted = plan.changes.iter().filter(|change| change.old.is_none()).count();
         let work = format!("write {} keys and delete {deleted}", plan.changes.len() - deleted);
@@ -184,21 +188,22 @@ impl Undo<'_> {
         stages.clear();
         let new = match &planned {
             Some(planned) => planned.state(client),
-            None => {
-                let (newest, gone) = (states::revision(client, self.selection)?, self.planned_at);
-                say_error(&format!("Warning: revision {gone} is compacted, so keys deleted after it return, too."));
-                State::Cluster(client, newest)
-            }
+            None => State::Cluster(client, states::revision(client, self.selection)?),
         };
         let found = states::compare(self.selection, (&old.state(client), &new), Values::Kept, stages)?;
         stages.clear();
-        if found.has_diverged && !old.is_foreign {
+        if found.has_diverged {
             let text =
                 format!("the old state is of another history: this cluster never had it at revision {}", old.revision);
-            if old.must_be_own {
-                return Err(failed(format!("{text}. `--from URL --to-revision {}` takes it anyway", old.revision)));
-            }
-            say_error(&format!("Warning: {text}."));
+            self.sources.check_foreign(&text, old.must_be_own)?;
+        }
+        let may_be_deleted_since = planned.is_none() && found.changes.iter().any(|change| change.mod_revision == 0);
+        if may_be_deleted_since && !self.context.flags.bool(INCLUDE_DELETED.name) {
+            return Err(failed(format!(
+                "revision {} is compacted, so keys that clients have deleted since the plan was made would return, \
+                 too. To accept that, give --{}",
+                self.planned_at, INCLUDE_DELETED.name
+            )));
         }
         Ok(found)
     }
@@ -207,10 +212,13 @@ impl Undo<'_> {
         let (Context { program, flags, .. }, planned_at) = (self.context, self.planned_at);
         let locks = if flags.bool(INCLUDE_LOCKS.name) { " --include-locks" } else { "" };
         let command = format!("{program} undo{} {}{locks}", commands::connection(flags), self.selection.flags());
-        let unchecked = |is_set| if is_set { format!("--{} ", kubernetes::UNCHECKED.name) } else { String::new() };
-        let resume = unchecked(flags.bool(kubernetes::UNCHECKED.name)) + &self.old.flags;
+        let kept = [kubernetes::UNCHECKED.name, OTHER_HISTORY.name, INCLUDE_DELETED.name];
+        let resume = String::from_iter(kept.iter().filter(|name| flags.bool(name)).map(|name| format!("--{name} ")));
+        let resume = resume + &self.old.flags;
         // The way back may well delete the namespace again.
-        let back = unchecked(!self.selection.namespaces.is_empty()) + &self.sources.fallback(self.archive.as_ref());
+        let is_unchecked = !self.selection.namespaces.is_empty() || flags.bool(kubernetes::UNCHECKED.name);
+        let back = if is_unchecked { format!("--{} ", kubernetes::UNCHECKED.name) } else { String::new() };
+        let back = back + &self.sources.fallback(self.archive.as_ref());
         emit(
             format!("If this is interrupted, resume it with: {command} {resume} --planned-at {planned_at}\n")
                 .as_bytes(),

@@ -13,7 +13,7 @@ use super::selection::Selection;
 use super::states::{self, State};
 use crate::client::Client;
 use crate::commands::snapshot::{failed, path_of};
-use crate::flags::Flags;
+use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::Snapshot;
 use crate::offline::archive::Scratch;
 use crate::offline::archive::draft::with_draft;
@@ -21,9 +21,10 @@ use crate::offline::file::Watched;
 use crate::offline::interrupt::Deferred;
 use crate::offline::replay::Replay;
 use crate::progress::Stages;
-use crate::{Failure, code, emit, say_error};
+use crate::{Failure, code, say_error};
 
-const IF_RESTORED: &str = "That is right only if this one was restored from it";
+pub(super) const OTHER_HISTORY: Flag =
+    flag("allow-other-history", Kind::Bool, "false", "take the state in --from even if this cluster never had it");
 
 /// The places that the flags name.
 pub(super) struct Sources<'a> {
@@ -42,8 +43,6 @@ pub(super) struct Old {
     pub flags: String,
     /// Whether the user has asked for a state of this very cluster, and not for that of an archive or a snapshot.
     pub must_be_own: bool,
-    /// Whether a warning has said that it is of another cluster.
-    pub is_foreign: bool,
 }
 
 impl Old {
@@ -88,7 +87,9 @@ impl<'a> Sources<'a> {
             (Target::Index(_), _) => refuse("--to-index needs an archive in --from"),
             (Target::Revision(revision), _) => self.own(archive, revision, stages),
             (Target::Time { unix_ms }, None) => {
-                let advised = |why| failed(format!("{why}. Give a revision, or use `undo --from` with an archive"));
+                let advised = |why| {
+                    failed(format!("{why}. Give a revision as --to-revision, or use `undo --from` with an archive"))
+                };
                 self.own(None, self.revision_at(unix_ms).map_err(advised)?, stages)
             }
         }
@@ -131,13 +132,23 @@ impl<'a> Sources<'a> {
             }
         };
         let flags = format!("{}--to-revision {revision}", self.fallback(archive));
-        Ok(Old { revision, store, flags, must_be_own: true, is_foreign: false })
+        Ok(Old { revision, store, flags, must_be_own: true })
     }
 
     /// The flags with which a command finds this cluster's revisions after a compaction, and a blank. May be empty.
     pub(super) fn fallback(&self, archive: Option<&Archived>) -> String {
         let own = archive.filter(|archive| archive.of_cluster(self.cluster_id).next().is_some());
         own.map_or_else(String::new, |archive| format!("--archive-url {} ", archive.words))
+    }
+
+    /// Refuses a state that this cluster has never had, unless the flags ask for one.
+    pub(super) fn check_foreign(&self, why: &str, must_be_own: bool) -> Result<(), Failure> {
+        if !must_be_own && self.flags.bool(OTHER_HISTORY.name) {
+            return Ok(());
+        }
+        let source = if must_be_own { "--from instead of --archive-url, and " } else { "" };
+        let flag = OTHER_HISTORY.name;
+        Err(failed(format!("{why}. If you want that state, as after a restore of this cluster, give {source}--{flag}")))
     }
 
     /// An older timeline may have used the revisions of a newer one for other writes.
@@ -177,11 +188,7 @@ impl<'a> Sources<'a> {
         let (theirs, ours) = (plan.timeline.cluster_id, self.cluster_id);
         let must_be_own = !self.is_from_archive();
         if theirs != ours {
-            let text = format!("the old state is of cluster {theirs:x}, and this is {ours:x}");
-            if must_be_own {
-                return Err(failed(format!("{text}. --from instead of --archive-url takes it anyway. {IF_RESTORED}")));
-            }
-            emit(format!("Warning: {text}. {IF_RESTORED}.\n").as_bytes());
+            self.check_foreign(&format!("the old state is of cluster {theirs:x}, and this is {ours:x}"), must_be_own)?;
         }
         let store = archive.rebuild(plan, stages)?;
         let (timeline, index, revision) = (plan.timeline.number, store.applier.applied(), store.applier.view().rev());
@@ -189,11 +196,12 @@ impl<'a> Sources<'a> {
         if must_be_own && self.timeline_of(archive, revision).is_some_and(|own| own.timeline.number != timeline) {
             return Err(failed(format!(
                 "the old state is of timeline {timeline}, and this cluster has used revision {revision} for other \
-                 writes since. `--from URL --timeline {timeline}` instead of --archive-url takes it anyway"
+                 writes since. `--from URL --timeline {timeline} --allow-other-history` instead of --archive-url takes \
+                 it anyway"
             )));
         }
         let flags = format!("--from {} --timeline {timeline} --to-index {index}", archive.words);
-        Ok(Old { revision, store: Some(store), flags, must_be_own, is_foreign: theirs != ours })
+        Ok(Old { revision, store: Some(store), flags, must_be_own })
     }
 
     fn in_snapshot(
@@ -212,13 +220,11 @@ impl<'a> Sources<'a> {
         // A snapshot has no cluster ID.
         let members = view.bucket_scan(Bucket::Members).map_err(failed)?;
         let is_listed = |id: &u64| members.iter().any(|(key, _)| key[..] == *format!("{id:x}").as_bytes());
-        let is_foreign = !members.is_empty() && !self.member_ids.iter().any(is_listed);
-        if is_foreign {
-            stages.clear();
-            say_error(&format!("Warning: by its members, the snapshot is of another cluster. {IF_RESTORED}."));
+        if !members.is_empty() && !self.member_ids.iter().any(is_listed) {
+            self.check_foreign("by its members, the snapshot is of another cluster", false)?;
         }
         let flags = format!("--from {} {}--to-revision {revision}", word(&absolute(from)), self.fallback(archive));
-        Ok(Old { revision, store: Some(store), flags, must_be_own: false, is_foreign })
+        Ok(Old { revision, store: Some(store), flags, must_be_own: false })
     }
 }
 

@@ -54,7 +54,8 @@ fn a_namespace_that_is_being_deleted_is_refused() {
         ctl.fails(&undo(before), if is_readable { "is Terminating" } else { "may be Terminating" });
         ctl.ok(&format!("{} --skip-deletion-check --dry-run", undo(before)));
         let by_prefix = ctl.run(&format!("undo --prefix /registry/ --to-revision {before} --dry-run"));
-        assert_eq!(by_prefix.stderr.contains("is Terminating"), is_readable);
+        assert_eq!([by_prefix.stderr.contains("is Terminating"), by_prefix.code != Some(0)], [is_readable; 2]);
+        ctl.ok(&format!("undo --prefix /registry/ --to-revision {before} --dry-run --skip-deletion-check"));
         ctl.ok(&format!("del {key}"));
         if is_readable {
             ctl.fails(&undo(during), "was Terminating already");

@@ -49,9 +49,13 @@ fn an_archive_that_has_ended_does_not_stand_for_later_times_or_other_histories()
     member.restart();
     run_all(&ctl, &["put /other 1", "put /more 1", "compaction 3"]);
     ctl.fails("undo --prefix / --archive-url archive --to-revision 2 --yes", "another history");
-    let from_file = format!("undo --prefix / --from {}/old.db --dry-run", cluster.dir().display());
-    assert!(ctl.run(&from_file).stderr.contains("another history"));
-    assert!(Ctl::of(&Cluster::lockstep(1, &[])).run(&from_file).stderr.contains("another cluster"));
+    let from_file = format!("undo --prefix / --from {}/old.db --yes", cluster.dir().display());
+    let other = Cluster::lockstep(1, &[]);
+    for (ctl, says) in [(ctl, "another history"), (Ctl::of(&other), "another cluster")] {
+        assert!(ctl.fails(&from_file, "--allow-other-history").contains(says));
+        ctl.ok(&format!("{from_file} --allow-other-history"));
+        assert_eq!(keys(&ctl), "/a old ");
+    }
 }
 
 #[test]
@@ -85,7 +89,12 @@ fn printed_commands_work_after_a_compaction() {
         let said = ctl.ok(&format!("undo --prefix / {from} --yes"));
         run_all(&ctl, &["del /a", "put /b newer"]);
         compact(&ctl);
-        elsewhere.fails(&printed(&said, "resume it with"), "! /b: changed after the plan");
+        let mut resume = printed(&said, "resume it with");
+        if !from.contains("archive") {
+            elsewhere.fails(&resume, "--include-deleted");
+            resume += " --include-deleted";
+        }
+        elsewhere.fails(&resume, "! /b: changed after the plan");
         assert_eq!(keys(&ctl), "/a 1 /b newer ");
         if from.contains("archive") {
             elsewhere.ok(&printed(&said, "To undo it"));

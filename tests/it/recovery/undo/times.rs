@@ -113,6 +113,21 @@ fn a_member_that_was_paused_does_not_vouch_for_a_time() {
 }
 
 #[test]
+fn a_time_that_only_a_minority_remembers_is_shown_but_not_undone() {
+    let mut cluster = Cluster::lockstep(3, &["--unsafe-no-fsync"]);
+    let (ctl, leader) = (Ctl::of(&cluster), cluster.leader());
+    ctl.ok("put /a good");
+    let then = now();
+    ctl.ok("del /a");
+    let undo = format!("undo --prefix /a --to-time {then} --dry-run");
+    cluster.members[(leader + 1) % 3].restart();
+    ctl.ok(&undo);
+    cluster.members[(leader + 2) % 3].restart();
+    assert!(ctl.fails(&undo, "--to-revision").contains("a minority of the members remembers it, as revision 2"));
+    assert!(ctl.ok(&format!("diff --prefix /a --from {then}")).contains("deleted"));
+}
+
+#[test]
 fn a_time_that_a_jump_of_the_clock_makes_doubtful_is_refused() {
     let libraries = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
     let library = libraries.map(|dir| dir.path().join("faketime/libfaketimeMT.so.1")).find(|file| file.is_file());
