@@ -39,7 +39,7 @@ use super::snapshot::{self, Chunks, Failure};
 use super::stream_body::StreamBody;
 use super::{
     READ_TIMEOUT, Refusal, Shared, border, client, hash, lease, lease_messages, log_sample, probe, promote, relay,
-    relayed_requests, repair,
+    relayed_requests, repair, replaced,
 };
 use crate::wire::date;
 
@@ -170,6 +170,9 @@ async fn route(shared: Arc<Shared>, request: Request<Incoming>, remote: &str) ->
         path if path.starts_with(repair::PREFIX) => repair::serve(&shared, request, remote).await,
         path if let Some(rest) = path.strip_prefix(log_sample::PREFIX) => {
             with_cluster_id(&shared, log_sample::serve(&shared, request.method().clone(), rest).await)
+        }
+        path if let Some(rest) = path.strip_prefix(replaced::PREFIX) => {
+            replaced::serve(&shared, request.method(), rest)
         }
         hash::PATH => match only(Method::GET, request.method()) {
             Err(answer) => *answer,

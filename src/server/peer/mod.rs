@@ -22,6 +22,7 @@
 //! lease        a follower asks the leader to renew a lease, or for its remaining time
 //! lease_messages  the same between Lockstep members, in Raft's streams
 //! repair       a damaged member asks for rows, a store or a new ID
+//! replaced     a recovered cluster tells the members of the former one to stop
 //! remote       another member: its URLs, queues and tasks
 //! relay        messages take a detour while a link is dead     relayed_requests  so do snapshots
 //! ```
@@ -74,6 +75,7 @@ mod relay;
 mod relayed_requests;
 mod remote;
 pub(crate) mod repair;
+mod replaced;
 mod snapshot;
 mod snapshot_metrics;
 mod status;

@@ -21,6 +21,7 @@ use lockstep_core::member::watch::Options as WatchOptions;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::network::Network;
 use lockstep_host::archive::Archive;
+use lockstep_host::datadir::replaced::Replaced;
 use lockstep_host::net::dialer::Dialer;
 use lockstep_host::net::url::{Url, strings};
 use lockstep_host::os::names::{Names, absolute};
@@ -207,6 +208,7 @@ impl Running {
         if config.peer_relay {
             transport.relay(config.election_ms / config.heartbeat_ms);
         }
+        transport.stop_replaced(Replaced::read(&config.member_dir()));
         for remote in remotes {
             transport.add_remote(remote.id, remote.peer_urls);
         }

@@ -7,7 +7,7 @@ use lockstep::proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep::proto::etcdserverpb::{AlarmRequest, AlarmType};
 
 use super::one_command::at;
-use super::recover::wait_for_no_leader;
+use super::recover::{files, wait_for_no_leader};
 use super::two_sites::sites;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
@@ -143,5 +143,54 @@ fn a_recovery_reads_the_archive_of_its_members() {
     assert!(ctl.ok("cluster recover --dry-run --archive-url=").contains("m0 has the newest log"));
     let _ = fs::remove_dir_all(&archive);
     fs::rename(&away, &archive).expect("the archive");
-    assert!(ctl.ok("cluster recover --yes --data-dir new").contains("Restored the archive"));
+
+    // The new member has a URL that no old one dials.
+    let new = cluster.newcomer(&[], &[]);
+    let (dir, peer) = (cluster.members[new].data_dir.display(), cluster.members[new].peer_url());
+    let member = format!("--name m{new} --initial-cluster m{new}={peer} --initial-advertise-peer-urls {peer}");
+    assert!(ctl.ok(&format!("cluster recover --yes --data-dir {dir} {member}")).contains("Restored the archive"));
+    cluster.members[new].restart();
+    assert!(cluster.value(new, "paid").is_some());
+    cluster.members[1..new].iter_mut().for_each(|old| old.spawn());
+    for old in &mut cluster.members[1..new] {
+        assert!(old.wait_end().success() && old.data_dir.join("member/left-out").exists());
+    }
+
+    // Another cluster with the old flags and the old ID is left alone.
+    for old in &mut cluster.members[..new] {
+        old.kill();
+        fs::remove_dir_all(&old.data_dir).expect("a data directory");
+        old.args_mut().retain(|flag| !flag.starts_with("--archive-") && *flag != url);
+    }
+    cluster.members[..new].iter_mut().for_each(|old| old.spawn());
+    eventually("a new cluster", || ctl.attempt("put a 1"));
+    ctl.ok("lock wait -- sleep 3");
+}
+
+#[test]
+fn a_salvage_is_incomplete_if_a_broken_archive_knows_of_later_writes() {
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &["--archive-interval=50ms"]).expect("lockstepd is built");
+    let (archive, ctl) = (cluster.dir().join("archive"), Ctl::of(&cluster));
+    let url = format!("file://{}", archive.display());
+    cluster.members[0].add_flags(&["--archive-url", &url]);
+    cluster.start_all();
+    let log_objects =
+        || Vec::from_iter(files(&archive).into_iter().filter(|path| path.iter().any(|part| part == "log")));
+    let archive_value = |cluster: &Cluster, value| {
+        cluster.set(0, "paid", value);
+        eventually("the archive", || ctl.attempt(&format!("archive drill {url}")));
+    };
+    ["0", "1"].into_iter().for_each(|value| archive_value(&cluster, value));
+    cluster.members[0].terminate();
+    let copied = std::process::Command::new("cp").args(["-a", "m0.etcd", "old"]).current_dir(cluster.dir()).status();
+    assert!(copied.expect("cp").success());
+    let kept = log_objects().len();
+    cluster.members[0].restart();
+    ["2", "3"].into_iter().for_each(|value| archive_value(&cluster, value));
+    cluster.members[0].terminate();
+    fs::remove_file(&log_objects()[kept]).expect("an object");
+    for (dir, code) in [("old", 10), ("m0.etcd", 0)] {
+        let ended = ctl.run(&format!("salvage --data-dir {dir} --output {dir}.new --archive-url {url}"));
+        assert_eq!(ended.code, Some(code), "{}{}", ended.stdout, ended.stderr);
+    }
 }

@@ -83,7 +83,7 @@ pub(super) fn waiting_page(kind: &str, last_index: u64) -> String {
 }
 
 /// All files below a folder, by name.
-fn files(dir: &Path) -> Vec<PathBuf> {
+pub(super) fn files(dir: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(dir).expect("a folder").flatten().map(|entry| entry.path());
     let visible = paths.filter(|path| path.file_name().is_some_and(|name| !name.to_string_lossy().starts_with('.')));
     let mut all: Vec<_> = visible.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect();

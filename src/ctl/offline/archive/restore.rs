@@ -15,7 +15,7 @@ use lockstep_core::member::summary::Summary;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::mvcc::{self, Store};
 use lockstep_core::ports::bucket::Bucket;
-use lockstep_host::datadir::replaced;
+use lockstep_host::datadir::replaced::Replaced;
 
 use super::draft::with_draft;
 use super::{Error, Event, Rebuilding, failed, rebuild_temporarily};
@@ -168,9 +168,9 @@ fn make_directory(
             for id in marks.into_iter().chain(former.removed()) {
                 store.bucket_put(mvcc::Bucket::MembersRemoved, format!("{id:x}").as_bytes(), b"removed");
             }
-            let (root, urls) =
-                (unfinished.root(), Vec::from_iter(former.members().flat_map(|it| it.peer_urls.clone())));
-            replaced::write(&root, &urls).map_err(|error| failed("noting the old members in", &root, &error))?;
+            let (root, peer_urls) = (unfinished.root(), former.members().flat_map(|it| it.peer_urls.clone()).collect());
+            let note = Replaced { mark: history.mark(plan.timeline.cluster_id), peer_urls };
+            note.write(&root).map_err(|error| failed("noting the old members in", &root, &error))?;
         }
         store.set_consistent_index(ending.start.index, ending.start.term);
         ending.write_log(&unfinished)?;
