@@ -94,8 +94,12 @@ fn of_archive(bucket: &dyn Bucket, named: Option<u64>, damaged: &Damaged, work: 
             Event::Applying { entries, of } => (work.show)("applying the archive's log", entries, of),
             Event::Note(note) => work.report.notes.push(note.to_owned()),
         };
-        let rebuilt = archive::plan(bucket, &all, named, target)
-            .and_then(|plan| Rebuilding::load(bucket, &plan, (disk, scratch.0.as_path()), &mut say)?.finish(&mut say));
+        let rebuilt = archive::plan(bucket, &all, named, target).and_then(|plan| {
+            let chosen = all.iter().find(|one| one.timeline == plan.timeline);
+            // A damaged last object has at least one more entry.
+            work.archived_index = chosen.map_or(0, |one| one.newest.index + u64::from(one.damage.is_some()));
+            Rebuilding::load(bucket, &plan, (disk, scratch.0.as_path()), &mut say)?.finish(&mut say)
+        });
         match rebuilt {
             Err(archive::Error::Broken { source, revision }) if target == Target::Newest => {
                 work.report.notes.push(format!("Warning: {source}. The archive is used up to revision {revision}."));

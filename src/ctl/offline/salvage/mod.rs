@@ -121,6 +121,8 @@ struct Work<'a> {
     report: Report,
     /// A revision that no cluster of the archive can have reached.
     unseen_revision: i64,
+    /// The last entry that the archive knows of, even if it cannot restore it.
+    archived_index: u64,
     show: &'a mut dyn FnMut(&str, u64, u64),
 }
 
@@ -133,7 +135,14 @@ pub(crate) fn salvage(request: &Request<'_>, show: &mut dyn FnMut(&str, u64, u64
     directory::check_apart(created, [Some(request.data_dir.as_path()), wal_dir], "the damaged member")?;
     Unfinished::check_named(["--output", "--output-wal-dir"], &request.output, output_wal_dir)?;
     let unfinished = Unfinished::begin(&request.output, output_wal_dir)?;
-    let mut work = Work { root: unfinished.root(), folders: 0, report: Report::default(), unseen_revision: 0, show };
+    let mut work = Work {
+        root: unfinished.root(),
+        folders: 0,
+        report: Report::default(),
+        unseen_revision: 0,
+        archived_index: 0,
+        show,
+    };
     // Store and log have a budget each, so that damage in one does not prevent corrections in the other.
     let correctors = [Corrector::default(), Corrector::default()];
     let damaged = Damaged::read(&stopped, request, &correctors, &mut work)?;
@@ -245,7 +254,8 @@ fn rebuild(damaged: &Damaged, request: &Request<'_>, work: &mut Work<'_>) -> Res
         None => exact_index,
     };
     let index = follow::over_gaps(&mut state, log, position, work)?;
-    let known = surveys.iter().filter_map(|survey| survey.commit.index()).fold(index, u64::max);
+    let known =
+        surveys.iter().filter_map(|survey| survey.commit.index()).fold(index.max(work.archived_index), u64::max);
     let last = (!log.is_cut && log.last_index >= known).then_some(log.last_index);
     if last != Some(index) {
         work.report.lose_entries(index + 1, last, &state.replay.applier.view());
