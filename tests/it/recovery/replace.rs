@@ -1,6 +1,7 @@
 //! `member replace`.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 
 use super::one_command::at;
 use crate::util::cluster::{Cluster, Kind};
@@ -39,6 +40,29 @@ fn a_dead_member_is_replaced_by_way_of_a_learner() {
     assert!(ctl.ok("member replace m2").contains("m2 has caught up, and is a voter"));
     assert_eq!(ctl.ok("member list").matches(", false").count(), 3);
     assert_eq!(at(&cluster, 2).ok("get a"), "a\n1\n");
+}
+
+#[test]
+fn a_member_is_not_given_up_while_the_files_of_all_others_are_damaged() {
+    let mut cluster = Cluster::lockstep(3, &["--auto-repair=false"]);
+    cluster.set(0, "a", "a-value-to-damage");
+    assert!(cluster.value(1, "a").is_some());
+    cluster.members[2].kill();
+    for member in &mut cluster.members[..2] {
+        member.terminate();
+        member.spawn();
+    }
+    let ctl = at(&cluster, 0);
+    for member in &cluster.members[..2] {
+        eventually("a plan", || ctl.attempt("member replace m2 --dry-run"));
+        let store = member.data_dir.join("member/snap/db");
+        let (bytes, file) = (fs::read(&store).expect("a store"), fs::File::options().write(true).open(&store));
+        let file = file.expect("a store");
+        for (at, _) in bytes.windows(17).enumerate().filter(|(_, some)| some == b"a-value-to-damage") {
+            file.write_all_at(b"A", at as u64).expect("a store");
+        }
+    }
+    ctl.fails("member replace m2 --dry-run", "damaged");
 }
 
 #[test]

@@ -137,6 +137,9 @@ impl<'a> Cluster<'a> {
             store_bytes,
             free_bytes: self.pages(&old.client_ur_ls).find(is_new).and_then(|page| page.disk_free_bytes),
         };
+        // The old member's disk may have the only sound copy. The check reads the result of this verification.
+        let voters = others.iter().filter(|other| !other.is_learner);
+        probe::find_damage(self.settings, &Vec::from_iter(voters.filter_map(|voter| Some(self.reach(voter).ok()?.0))));
         self.precheck(&others, Some(addition)).map(drop)
     }
 
