@@ -303,6 +303,10 @@ impl Member {
         match (self.last().1, self.revision()) {
             (0, 0) => "no position is known".to_owned(),
             (index, 0) => format!("entry {index}"),
+            // The revision is the store's, so only the log tells which of two directories is newer.
+            (index, revision) if self.is_stopped || self.status.waiting.is_some() || self.unapplied() > 0 => {
+                format!("entry {index} of term {}, revision {revision} or later", self.last().0)
+            }
             (index, revision) => format!("entry {index}, revision {revision}"),
         }
     }
