@@ -291,6 +291,7 @@ pub const OTHERS: &[&str] = &[
     "sleeping thread woken for a revision",
     "batch committed because of its size",
     "cluster forced down to one member",
+    "new history skipped revisions",
     "message of a removed member refused",
     "compaction resumed after a restart",
     "compaction waited for the next view",

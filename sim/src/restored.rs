@@ -10,6 +10,7 @@ use lockstep_core::interop::store::{self, Export, For};
 use lockstep_core::member::boot::{self, STORE_PATH, WAL_DIR};
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Stamp;
+use lockstep_core::member::skip::Plan;
 use lockstep_core::ports::disk::Disk;
 use lockstep_core::wal::{Metadata, Wal};
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
@@ -106,7 +107,7 @@ pub(crate) fn disk_of(config: boot::Config, database: &[u8]) -> MemDisk {
     drop(log);
     disk.create_dir_all(boot::SNAP_DIR).expect("it has room");
     let members = initial_members.iter().map(|member| (member.id, member.to_json().into())).collect();
-    let mut keep = NewCluster::new(0, (begins.index, begins.term), members);
+    let mut keep = NewCluster::new(0, (begins.index, begins.term), members).with_plan(Plan::Skip { after: 0, seen: 0 });
     let image = bytes::Bytes::copy_from_slice(database);
     store::load(&disk, STORE_PATH, image, database.len() as u64, &mut keep).expect("what was saved can be restored");
     // The command `cluster restore` finally syncs all files and directories. Here the files are copied instead, to

@@ -60,7 +60,7 @@ pub mod archive {
     pub mod catalog {
         pub use lockstep_core::member::archive::catalog::{
             Contents, PAGE, Plan, Refusal, Stretch, Tail, Target, choose, for_each, log_names, snapshots, tail,
-            timelines, unseen_revision,
+            timelines,
         };
     }
 

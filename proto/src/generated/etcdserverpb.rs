@@ -5669,6 +5669,8 @@ pub struct InternalRaftRequest {
     pub tenant_change: ::core::option::Option<
         ::prost::alloc::boxed::Box<super::locksteppb::TenantChange>,
     >,
+    #[prost(message, optional, tag = "20003")]
+    pub revision_skip: ::core::option::Option<RevisionSkip>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EmptyResponse {}
@@ -5720,4 +5722,14 @@ pub struct Announcement {
     /// The others are to say theirs again: this member has missed some.
     #[prost(bool, tag = "2")]
     pub asks: bool,
+}
+/// A new history skips the revisions from `first` on, and goes on at `to`. Has no effect unless the revision is `at`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionSkip {
+    #[prost(int64, tag = "1")]
+    pub first: i64,
+    #[prost(int64, tag = "2")]
+    pub at: i64,
+    #[prost(int64, tag = "3")]
+    pub to: i64,
 }

@@ -556,6 +556,7 @@ pub static ETCDSERVERPB_INTERNALRAFTREQUEST: Message = Message { name: "etcdserv
     Field { number: 9900, name: "downgrade_version_test", json_name: "downgradeVersionTest", kind: Kind::Message(&ETCDSERVERPB_DOWNGRADEVERSIONTESTREQUEST), repeated: false, in_oneof: false },
     Field { number: 20000, name: "announcement", json_name: "announcement", kind: Kind::Message(&ETCDSERVERPB_ANNOUNCEMENT), repeated: false, in_oneof: false },
     Field { number: 20002, name: "tenant_change", json_name: "tenantChange", kind: Kind::Message(&LOCKSTEPPB_TENANTCHANGE), repeated: false, in_oneof: false },
+    Field { number: 20003, name: "revision_skip", json_name: "revisionSkip", kind: Kind::Message(&ETCDSERVERPB_REVISIONSKIP), repeated: false, in_oneof: false },
 ] };
 pub static ETCDSERVERPB_EMPTYRESPONSE: Message = Message { name: "etcdserverpb.EmptyResponse", fields: &[
 ] };
@@ -585,6 +586,11 @@ pub static ETCDSERVERPB_DOWNGRADEVERSIONTESTREQUEST: Message = Message { name: "
 pub static ETCDSERVERPB_ANNOUNCEMENT: Message = Message { name: "etcdserverpb.Announcement", fields: &[
     Field { number: 1, name: "generation", json_name: "generation", kind: Kind::Uint64, repeated: false, in_oneof: false },
     Field { number: 2, name: "asks", json_name: "asks", kind: Kind::Bool, repeated: false, in_oneof: false },
+] };
+pub static ETCDSERVERPB_REVISIONSKIP: Message = Message { name: "etcdserverpb.RevisionSkip", fields: &[
+    Field { number: 1, name: "first", json_name: "first", kind: Kind::Int64, repeated: false, in_oneof: false },
+    Field { number: 2, name: "at", json_name: "at", kind: Kind::Int64, repeated: false, in_oneof: false },
+    Field { number: 3, name: "to", json_name: "to", kind: Kind::Int64, repeated: false, in_oneof: false },
 ] };
 pub static V3LOCKPB_LOCKREQUEST: Message = Message { name: "v3lockpb.LockRequest", fields: &[
     Field { number: 1, name: "name", json_name: "name", kind: Kind::Bytes, repeated: false, in_oneof: false },

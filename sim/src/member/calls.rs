@@ -165,6 +165,10 @@ impl portable::Proposer for Process {
     fn has_users(&self) -> bool {
         self.auth.is_enabled()
     }
+
+    fn after_skipped(&self, rev: i64) -> i64 {
+        self.view.after_skipped(rev)
+    }
 }
 
 impl Unread {

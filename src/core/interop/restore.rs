@@ -3,14 +3,14 @@
 //! Members, the cluster version and the position in the log belong to the old cluster. They are not kept, because
 //! the new cluster has its own.
 //!
-//! The revision can be bumped, that is, increased by a given number. Clients of the old cluster may have seen
-//! revisions newer than the snapshot. If the bump is large enough, the new cluster does not use these revisions
-//! again. All revisions below the bumped one are compacted.
+//! The new cluster [skips](crate::member::skip) the revisions that the old one can have used, unless the operator keeps
+//! the revision or bumps it. A bump adds a given number, and compacts all revisions below the result.
 
 use bytes::Bytes;
 
 use super::etcd::REVISIONS;
 use super::store::{Keep, Loaded, member_entry, progress};
+use crate::member::skip::{self, Plan};
 use crate::mvcc::read::Revision;
 use crate::mvcc::{Bucket, parse_row_key, row_key};
 
@@ -28,11 +28,17 @@ pub struct NewCluster {
     /// The ids of the initial members, and the JSON of each for the store.
     members: Vec<(u64, Bytes)>,
     compacted: i64,
+    plan: Option<Plan>,
 }
 
 impl NewCluster {
     pub fn new(bump_revision: i64, start: (u64, u64), members: Vec<(u64, Bytes)>) -> NewCluster {
-        NewCluster { bump_revision, start, members, compacted: 0 }
+        NewCluster { bump_revision, start, members, compacted: 0, plan: None }
+    }
+
+    /// Without a plan, the first boot makes one. An `after` of 0 stands for the revision of the snapshot.
+    pub fn with_plan(self, plan: Plan) -> NewCluster {
+        NewCluster { plan: Some(plan), ..self }
     }
 
     /// The revision of the loaded snapshot, and the revision after the bump.
@@ -65,6 +71,11 @@ impl Keep for NewCluster {
     fn extra_entries(&mut self, loaded: &Loaded) -> Vec<(Bucket, Bytes, Bytes)> {
         let mut entries = Vec::from(progress(self.start));
         entries.extend(self.members.iter().map(|(id, json)| member_entry(*id, json.clone())));
+        let plan = self.plan.map(|plan| match plan {
+            Plan::Skip { after: 0, seen } => Plan::Skip { after: self.revisions(loaded).0.max(1), seen },
+            plan => plan,
+        });
+        entries.extend(plan.map(|plan| (Bucket::Cluster, Bytes::from_static(skip::KEY), plan.to_row().into())));
         if self.bump_revision > 0 {
             let main = self.revisions(loaded).1;
             let place = row_key(Revision { main, sub: 0 });

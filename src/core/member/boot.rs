@@ -41,7 +41,7 @@ use super::membership::{ChangeContext, Member, Membership};
 use super::raft::{Consensus, Recovered};
 use super::repair::DOCTOR;
 use super::repair::files::Files;
-use super::snapshot;
+use super::{skip, snapshot};
 use crate::mvcc::{self, Backend, Store};
 use crate::ports::dice::Dice;
 use crate::ports::disk::Disk;
@@ -165,7 +165,8 @@ pub fn boot(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config) -> Re
 }
 
 /// Like [`boot`], with a boot epoch of at least `unix_s`. A disk that was rolled back would otherwise repeat an epoch,
-/// and a leader that remembers a later one would drop all requests of this member. Safety does not need the clock.
+/// and a leader that remembers a later one would drop all requests of this member. A new history takes its term from
+/// `unix_s`, too. Raft's safety does not need the clock.
 pub fn boot_at(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config, unix_s: u64) -> Result<Booted, Error> {
     if disk.exists(RESTORING_DIR)? {
         return Err(Error::Restoring);
@@ -176,6 +177,11 @@ pub fn boot_at(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config, un
     let files = Files { disk: disk.clone(), wal_disk: wal_disk.clone(), wal_dir: config.wal_dir.clone() };
     let (mut store, mut backend) = Store::open_lazily(disk, STORE_PATH, config.store)?;
     let (applied, history) = (store.durable_index(), history::at_boot(&mut store)?);
+    if history.is_pending() {
+        skip::plan_restored(&mut store)?;
+    }
+    let is_restored = store.view().term() == 1 && matches!(skip::Plan::load(&store)?, Some(skip::Plan::Skip { .. }));
+    let unused_term = skip::by_clock(unix_s.saturating_mul(1_000));
     if is_new {
         if applied > 0 {
             check_restored_log(&files, history)?;
@@ -244,7 +250,7 @@ pub fn boot_at(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config, un
         return Err(Error::Removed(log.metadata.member_id));
     }
     if config.force_new_cluster {
-        force(&mut wal, &mut log, membership, &files, &*config.raft.dice)?;
+        force(&mut wal, &mut log, membership, &files, &*config.raft.dice, unused_term)?;
     }
     let recovered = Recovered {
         hard_state: log.hard_state,
@@ -271,7 +277,7 @@ pub fn boot_at(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config, un
     };
     let mut consensus = Consensus::new(raft, recovered).map_err(Error::Raft)?;
     consensus.learn_log_sizes(wal.sizes());
-    consensus.least_term = super::bump::first_term(&applier.view());
+    consensus.least_term = if is_restored { unused_term } else { super::bump::first_term(&applier.view()) };
     Ok(Booted {
         member_id,
         cluster_id: log.metadata.cluster_id,
@@ -394,6 +400,7 @@ fn force(
     membership: &Membership,
     files: &Files,
     dice: &dyn Dice,
+    unused_term: u64,
 ) -> Result<(), Error> {
     use raftpb::ConfChangeType as T;
     let own = log.metadata.member_id;
@@ -431,6 +438,9 @@ fn force(
         .map(|((kind, id, context), index)| change_entry(kind, id, context, term, index))
         .collect();
     log.hard_state.commit = entries.last().map(raftpb::Entry::index);
+    if unused_term > term {
+        (log.hard_state.term, log.hard_state.vote) = (Some(unused_term), Some(0));
+    }
     wal.append(Some(&log.hard_state), &entries)?;
     wal.sync()?;
     if log.term_runs.last().is_none_or(|run| run.1 != term) {

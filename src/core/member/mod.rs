@@ -52,6 +52,7 @@ pub mod remains;
 pub mod repair;
 #[doc(hidden)]
 pub mod salvage;
+pub mod skip;
 pub mod snapshot;
 #[doc(hidden)]
 pub mod summary;

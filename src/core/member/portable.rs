@@ -9,6 +9,8 @@
 //! | a password hash in another form of base64 than Go's | only Lockstep decodes it | made invalid |
 //! | a permission of an unknown type | earlier releases of Lockstep let its users read | refused beside them |
 //! | a write under an alarm | etcd 3.5 obeys only the last change of the alarms | refused |
+//! | a txn that reads a skipped revision | only Lockstep since 0.7.0 knows that | refused as compacted |
+//! | a compaction at a skipped revision | likewise | compacts up to the end of the skip |
 //!
 //! A check before the proposal cannot settle the first two: an alarm or a compaction may enter the log ahead of the
 //! txn. So such a txn is proposed inside an envelope, which is a txn without compares:
@@ -57,6 +59,9 @@ pub trait Proposer {
     fn members(&self) -> Arc<Membership>;
 
     fn has_users(&self) -> bool;
+
+    /// See [`View::after_skipped`](crate::mvcc::View::after_skipped).
+    fn after_skipped(&self, rev: i64) -> i64;
 }
 
 /// Prepares a request, which has its header, for the log. Returns whether the request was changed.
@@ -82,7 +87,14 @@ pub fn prepare(request: &mut InternalRaftRequest, at: &impl Proposer) -> Result<
         invalidate_hash(request);
         return Ok(true);
     }
+    if let Some(compaction) = &mut request.compaction {
+        let revision = at.after_skipped(compaction.revision);
+        return Ok(std::mem::replace(&mut compaction.revision, revision) != revision);
+    }
     let Some(txn) = &mut request.txn else { return Ok(false) };
+    if reads_skipped(txn, at) {
+        return Err(EtcdError::Compacted);
+    }
     if keeps_deleted(txn) {
         return Err(EtcdError::KeyNotFound);
     }
@@ -173,6 +185,14 @@ fn keeps_deleted(txn: &TxnRequest) -> bool {
         })
     }
     walk(txn, &mut None)
+}
+
+fn reads_skipped(txn: &TxnRequest, at: &impl Proposer) -> bool {
+    ops(txn).any(|op| match op {
+        Op::RequestRange(range) => range.revision > 0 && at.after_skipped(range.revision) != range.revision,
+        Op::RequestTxn(inner) => reads_skipped(inner, at),
+        _ => false,
+    })
 }
 
 fn is_unknown(alarm: &AlarmRequest) -> bool {

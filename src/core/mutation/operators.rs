@@ -31,6 +31,16 @@ rows! {
         knobs: [],
     }
 
+    /// A watcher that resumes misses events, and a stale compare succeeds.
+    RevisionsUsedAgain "revisions-used-again" {
+        about: "a restored or forced cluster goes on at the revision of its data",
+        source: "docs/operating/recovery.md",
+        checkers: &["operators"],
+        trigger: &["operator"],
+        members: 3,
+        knobs: [],
+    }
+
     /// A former member gives up writes that the forced one lacks.
     RecoveryKeepsHistory "recovery-keeps-history" {
         about: "a forced cluster keeps the identity of its former cluster",

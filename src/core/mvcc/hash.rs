@@ -75,6 +75,7 @@ impl View {
         if at > stamp.rev {
             return Err(Error::FutureRev);
         }
+        self.refuse_skipped(rev)?;
         let overtaken = if rev == 0 { Error::Overtaken } else { Error::Compacted };
         let kept = self.kept(at, stamp.compact_rev, |mark| !mark.is_tombstone()).map_err(|Pruned| overtaken)?;
         self.hash_history(at, &kept, packed)

@@ -10,7 +10,7 @@ impl View {
     /// If this view has compacted the revision of `earlier`, the evidence is in the keys that are old enough to be in
     /// both. A key that only `earlier` has may then have been deleted.
     pub(crate) fn may_follow(&self, earlier: &View) -> Result<bool, Error> {
-        let (then, at) = (earlier.rev(), earlier.rev().max(self.compact_rev()));
+        let (then, at) = (earlier.rev(), self.after_skipped(earlier.rev().max(self.compact_rev())));
         let count = |view: &View| view.locate(b"\0", b"\0", then, 0).map(|(_, count)| count);
         if self.rev() < then || at == then && count(self)? != count(earlier)? {
             return Ok(false);

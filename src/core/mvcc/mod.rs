@@ -4,6 +4,7 @@
 //! Store    the single writer: transactions, buckets, compaction, batches     store.rs txn.rs compact.rs
 //! View     an immutable snapshot at one revision, for readers on any thread  view.rs pages.rs
 //!          the hashes of its history                                         hash.rs digests.rs revisions.rs
+//!          the revisions that a new history has skipped                      skipped.rs
 //! Index    key -> generations of revisions, used by Store and View           index/ key_index.rs sorter.rs
 //!          the sizes of prefixes                                             prefixes.rs folders.rs
 //! Overlay  changes that redb does not have yet, used by Store and View       overlay.rs tombstones.rs
@@ -53,6 +54,7 @@ mod revisions;
 mod row;
 pub mod salvage;
 mod scan;
+mod skipped;
 mod sorter;
 mod store;
 mod tombstones;

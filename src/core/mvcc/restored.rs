@@ -36,7 +36,7 @@ impl Restored {
 
         let mut live = Live::default();
         let mut sorter = Sorter::default();
-        let mut rev = 1;
+        let (mut rev, mut skipped) = (1, Vec::new());
         let (gaps, mut scan) = (backend.values.gaps().map_err(|e| damaged(e.to_string()))?, reader.values().scan());
         let scanned = reader.for_each_stored(Revision::default(), i64::MAX, |revision, stored| {
             let stored = Stored::parse(stored);
@@ -51,6 +51,7 @@ impl Restored {
             }
             live.add(ROW_KEY_LEN, stored.row_len());
             sorter.push(revision, &found, stored.row_len());
+            skipped.extend(super::skipped::of_row(found.key, revision.main, rev));
             rev = revision.main;
             Ok(true)
         });
@@ -85,6 +86,7 @@ impl Restored {
         // new revision, which has no row. In both cases, the store's revision is that of the compaction.
         let rev = if mutation!(RevisionOfRowsAlone) { rev } else { rev.max(finished).max(scheduled) };
         let (index, attachments) = index(sorter);
+        *index.skipped.write() = skipped;
         Ok(Restored { reader, index, attachments, live, rev, finished, scheduled, consistent_index, term })
     }
 }

@@ -445,8 +445,13 @@ impl Store {
 
     /// Skips to a higher revision, and compacts all before it.
     pub fn raise_revision(&mut self, rev: i64) -> Result<(), Error> {
-        self.stamp.rev = self.stamp.rev.max(rev);
+        self.set_revision(rev);
         self.compact(rev)
+    }
+
+    /// Never lowers the revision.
+    pub(super) fn set_revision(&mut self, rev: i64) {
+        self.stamp.rev = self.stamp.rev.max(rev);
     }
 
     pub(super) fn set_compact_revision(&mut self, rev: i64) {

@@ -254,6 +254,10 @@ impl View {
     /// The revisions of the first `want` keys of a range, in key order, and the number of all keys in the range.
     /// `rev` has the same meaning as in [`RangeOptions`].
     pub fn locate(&self, key: &[u8], end: &[u8], rev: i64, want: usize) -> Result<(Vec<Revision>, usize), Error> {
+        // The answer to an applied entry is the same in each release, also in one that knows no skips.
+        if self.bookmark.is_none() {
+            self.refuse_skipped(rev)?;
+        }
         at_revision(&self.stamp, rev, |at| match self.bookmark {
             Some((next, _)) if rev <= 0 => self.index.revisions_before(KeyRange::new(key, end), next, want),
             _ => self.index.pages.locate(&self.index, (key, end), at, want),
@@ -375,10 +379,12 @@ impl Read for View {
     }
 
     fn range(&self, key: &[u8], end: &[u8], options: RangeOptions) -> Result<RangeResult, Error> {
+        self.refuse_skipped(options.rev)?;
         self.base.range(&self.index, &self.stamp, KeyRange::new(key, end), options)
     }
 
     fn heads(&self, key: &[u8], end: &[u8], options: RangeOptions) -> Result<RangeResult, Error> {
+        self.refuse_skipped(options.rev)?;
         self.base.heads(&self.index, &self.stamp, KeyRange::new(key, end), options)
     }
 }

@@ -21,13 +21,9 @@ pub static RESTORE_FLAGS: &[Flag] = &[
     snapshot::SOURCE_WAL_DIR,
     snapshot::SKIP_LOG,
     snapshot::SKIP_MEMBER_CHECK,
-    flag("bump-revision", Kind::Count, "0", "how much to increase the latest revision"),
-    flag(
-        "mark-compacted",
-        Kind::Bool,
-        "false",
-        "mark all older revisions as compacted (required with --bump-revision)",
-    ),
+    snapshot::KEEP_REVISION,
+    snapshot::BUMP_REVISION,
+    snapshot::MARK_COMPACTED,
 ];
 pub static RESTORE_LONG: &str = "Each directory is the --data-dir of one member; start all of them with the same
 --initial-cluster and --initial-cluster-token.
@@ -63,6 +59,7 @@ pub fn restore(context: &mut Context) -> Result<(), Failure> {
             name: name.clone(),
             skip_hash_check: flags.bool("skip-hash-check"),
             bump_revision,
+            keep_revision: flags.bool("keep-revision"),
         };
         let (mut rows, mut progress) = (0, RestoreProgress::default());
         let restored = summarized(&request, snapshot::skipped(flags), &mut |event| {

@@ -46,7 +46,8 @@ pub static RESTORE_FLAGS: &[Flag] = &[
     SOURCE_WAL_DIR,
     SKIP_LOG,
     SKIP_MEMBER_CHECK,
-    flag("bump-revision", Kind::Count, "0", "how much to increase the latest revision"),
+    KEEP_REVISION,
+    BUMP_REVISION,
     MARK_COMPACTED,
     MAP_SIZE,
     flag("if-new-cluster", Kind::Bool, "false", "restore only the last member, and only if all --endpoints are empty"),
@@ -72,6 +73,10 @@ pub(super) const TOKEN: Flag =
 pub(super) const PEER_URLS: Flag =
     flag("initial-advertise-peer-urls", Kind::Text, "http://localhost:2380", "this member's peer URLs");
 pub(super) const NAME: Flag = flag("name", Kind::Text, "default", "this member's name");
+pub(super) const KEEP_REVISION: Flag =
+    flag("keep-revision", Kind::Bool, "false", "for drills: skip no revisions, although clients may have seen them");
+pub(super) const BUMP_REVISION: Flag =
+    flag("bump-revision", Kind::Count, "0", "raise the revision by this number, instead of a safe one");
 pub(super) const MARK_COMPACTED: Flag = flag(
     "mark-compacted",
     Kind::Bool,
@@ -220,6 +225,7 @@ fn request(flags: &Flags, path: &[u8]) -> Result<Request, Failure> {
     Ok(Request {
         skip_hash_check,
         bump_revision,
+        keep_revision: flags.bool("keep-revision"),
         snapshot_wal_dir: source_wal_dir(flags),
         ..member_request(flags, path)
     })
@@ -250,15 +256,19 @@ pub(super) fn member_request(flags: &Flags, path: &[u8]) -> Request {
         name,
         skip_hash_check: false,
         bump_revision: 0,
+        keep_revision: false,
     }
 }
 
-/// The value of `--bump-revision`, which is valid only together with `--mark-compacted`.
+/// The value of `--bump-revision`, which is valid only together with `--mark-compacted`, and without `--keep-revision`.
 pub fn bump(flags: &Flags) -> Result<i64, Failure> {
     let bump = flags.int("bump-revision");
     if !(0..=*REVISIONS.end()).contains(&bump) {
         let text = format!("--bump-revision must be from 0 to {}, not {bump}", REVISIONS.end());
         return Err(Failure::new(code::BAD_ARGS, text));
+    }
+    if bump > 0 && flags.bool("keep-revision") {
+        return Err(Failure::new(code::BAD_ARGS, "--keep-revision and --bump-revision exclude each other"));
     }
     if (bump > 0) != flags.bool("mark-compacted") {
         return Err(Failure::new(code::BAD_ARGS, "--mark-compacted required if --revision-bump > 0"));

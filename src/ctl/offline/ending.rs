@@ -1,13 +1,15 @@
 //! The end of each offline way to a new cluster: its members, the start of its log, and its summary.
 //!
-//! The new store has nothing of the bucket `cluster`, so its member begins a new history when it first boots.
+//! The new store has no identity of a history, so its member begins a new history when it first boots.
 
 use lockstep_core::interop::restore::NewCluster;
 use lockstep_core::member::boot;
 use lockstep_core::member::membership::Member;
-use lockstep_core::member::summary::Summary;
+use lockstep_core::member::skip::{Plan, unused_revision};
+use lockstep_core::member::summary::{Raised, Summary};
 use lockstep_core::wal::{Metadata, SnapshotMark};
 use lockstep_host::net::initial_cluster::{Bootstrap, bootstrap_of};
+use lockstep_host::text::time;
 use lockstep_proto::raftpb::HardState;
 
 use super::Request;
@@ -36,9 +38,9 @@ impl Ending {
     }
 
     /// Selects what the new store takes over, and adds the members.
-    pub(super) fn keep(&self, bump_revision: i64) -> NewCluster {
+    pub(super) fn keep(&self, bump_revision: i64, plan: Plan) -> NewCluster {
         let rows = self.members.iter().map(|member| (member.id, member.to_json().into())).collect();
-        NewCluster::new(bump_revision, (self.start.index, self.start.term), rows)
+        NewCluster::new(bump_revision, (self.start.index, self.start.term), rows).with_plan(plan)
     }
 
     pub(super) fn write_log(&self, unfinished: &Unfinished<'_>) -> Result<(), directory::Error> {
@@ -46,10 +48,14 @@ impl Ending {
         Ok(unfinished.log_behind(self.start, self.owner, state)?.sync()?)
     }
 
-    /// The restored state had the revision `restored`, and the new cluster begins at `revision`.
-    pub(super) fn summary(&self, restored: i64, revision: i64) -> Summary {
+    /// The restored state had the revision `restored`, and the new store has `revision`.
+    pub(super) fn summary(&self, restored: i64, revision: i64, plan: Plan) -> Summary {
         let members = self.members.iter().map(|member| (member.id, member.name.clone())).collect();
-        let (cluster_id, is_raised) = (self.owner.cluster_id, revision > restored);
-        Summary { cluster_id, members, revision: revision.max(1), is_raised, stops_old_members: false }
+        let (revision, raised) = match plan {
+            Plan::Skip { seen, .. } => (unused_revision(seen.max(revision), time::unix_ms()), Raised::BySkip),
+            Plan::Keep if revision > restored => (revision, Raised::ByAmount),
+            Plan::Keep => (revision.max(1), Raised::No),
+        };
+        Summary { cluster_id: self.owner.cluster_id, members, revision, raised, stops_old_members: false }
     }
 }

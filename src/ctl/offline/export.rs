@@ -323,6 +323,11 @@ fn translated(entry: Entry, has_v2_keys: bool, ignores_v2_keys: bool) -> Result<
                  entry, or leave out these keys with --ignore-v2-keys"
             )));
         }
+        EtcdEntry::Request(request) if request.revision_skip.is_some() => {
+            return Err(Error::Refused(format!(
+                "entry {index} of the log skips revisions: start this member again so that it applies the entry"
+            )));
+        }
         EtcdEntry::Request(request) if request.tenant_change.is_some() => Bytes::new(),
         EtcdEntry::Request(mut request) => {
             let data = entry.data.clone().unwrap_or_default();

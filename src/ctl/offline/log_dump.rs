@@ -116,6 +116,9 @@ fn words(r: &InternalRaftRequest) -> Words {
         let mut fields = vec![("revision", Value::Number(compaction.revision))];
         note(&mut fields, compaction.physical, "physical");
         Words { kind: "compaction", fields }
+    } else if let Some(skip) = &r.revision_skip {
+        let fields = [("first", skip.first), ("at", skip.at), ("to", skip.to)];
+        Words { kind: "revision_skip", fields: fields.map(|(name, it)| (name, Value::Number(it))).into() }
     } else if let Some(grant) = &r.lease_grant {
         Words { kind: "lease_grant", fields: vec![lease(grant.id), ("ttl_s", Value::Number(grant.ttl))] }
     } else if let Some(revoke) = &r.lease_revoke {

@@ -24,6 +24,7 @@ use lockstep_core::interop::snapshot;
 use lockstep_core::interop::store::{self, Everything};
 use lockstep_core::member::boot;
 use lockstep_core::member::membership::{Member, Membership};
+use lockstep_core::member::skip::Plan;
 use lockstep_core::member::summary::Summary;
 use lockstep_core::mvcc::{self, Store};
 use lockstep_core::ports::disk::Disk;
@@ -54,6 +55,7 @@ pub struct Request {
     pub wal_dir: Option<PathBuf>,
     pub skip_hash_check: bool,
     pub bump_revision: i64,
+    pub keep_revision: bool,
 }
 
 /// The checks that the operator has overruled, named after the flags `--skip-…`.
@@ -66,6 +68,11 @@ pub(crate) struct Skipped {
 impl Request {
     pub fn snap_dir(&self) -> PathBuf {
         self.data_dir.join(MEMBER).join("snap")
+    }
+
+    /// See [`Plan::Skip`].
+    pub(super) fn plan(&self, after: i64, seen: i64) -> Plan {
+        if self.keep_revision || self.bump_revision > 0 { Plan::Keep } else { Plan::Skip { after, seen } }
     }
 
     /// The directory of the new log.
@@ -270,7 +277,8 @@ fn build(
     ending: &Ending,
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<Summary, Error> {
-    let mut keep = Noting::new(ending.keep(request.bump_revision));
+    let plan = request.plan(0, 0);
+    let mut keep = Noting::new(ending.keep(request.bump_revision, plan));
     let make_log = || ending.write_log(unfinished).map_err(Error::from);
     let disk = unfinished.disk()?;
     let loaded = match source {
@@ -304,7 +312,7 @@ fn build(
         say(Event::Bumped { from: latest, by: request.bump_revision });
     }
     say(Event::Loaded { rows: loaded.rows, revision });
-    let summary = ending.summary(latest, revision);
+    let summary = ending.summary(latest, revision, plan);
     for member in &ending.members {
         say(Event::Added { cluster_id: summary.cluster_id, member });
     }

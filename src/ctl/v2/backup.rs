@@ -32,6 +32,7 @@ pub(super) fn run(call: &Call) -> Result<(), Exit> {
         wal_dir: path("backup-wal-dir"),
         skip_hash_check: false,
         bump_revision: 0,
+        keep_revision: false,
     };
     let mut _downloaded = None;
     if is_in_use(&request.snapshot) {

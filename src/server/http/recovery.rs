@@ -2,7 +2,8 @@
 //!
 //! GET says how far this member's log is. POST with `?cluster=ID&member=ID&bump=N` restarts the member as a cluster of
 //! its own, and with `?cluster=ID&member=ID&leave` ends it; `member` is optional. Both are refused while the member has
-//! a leader. GET with `?verify` first has the log verified, and waits briefly for the result.
+//! a leader. Only release 0.6.0 uses `N`, as the amount for its revision.
+//! GET with `?verify` first has the log verified, and waits briefly for the result.
 //!
 //! With users, a client that has not logged in learns only the two IDs, and that there is a leader. Without a leader
 //! nobody can log in, so every client gets what a recovery by hand needs, and all of them share one verification.
@@ -18,9 +19,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use lockstep_core::member::boot;
-use lockstep_core::member::bump::MOST_AMOUNT;
 use lockstep_core::member::membership::{Member, Membership, replica};
 use lockstep_core::member::repair::with_doctor;
+use lockstep_core::member::skip::Plan;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::wal;
 use lockstep_host::text::time;
@@ -73,6 +74,9 @@ pub(crate) struct Page<'a> {
     pub is_corrupt: bool,
     /// The log removes this member, so it cannot become a cluster of its own.
     pub is_leaving: bool,
+    /// The member's history is new, and has not skipped the revisions of the former one yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub plans_skip: bool,
     /// The one verification for clients other than `root` has ended, so asking again is pointless.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub verifies_no_more: bool,
@@ -186,6 +190,7 @@ async fn describe(State(recovery): State<Arc<Recovery>>, request: Parts) -> Resp
         members: members(&membership),
         is_corrupt: has_alarm || view.known_damage() > 0 || node.upkeep.prevents_restart(),
         is_leaving,
+        plans_skip: matches!(Plan::load(&*view), Ok(Some(Plan::Skip { .. }))),
         verifies_no_more,
         facts: shows_facts.then_some(facts),
         archive: (is_root && !node.cannot_tell_root()).then_some(&recovery.archive_settings),
@@ -206,20 +211,16 @@ async fn order(State(recovery): State<Arc<Recovery>>, RawQuery(query): RawQuery)
     if recovery.has_leader().await {
         return refuse(StatusCode::CONFLICT, "this member has a leader, so its cluster needs no recovery");
     }
-    match order
-        .strip_prefix("bump=")
-        .and_then(|amount| amount.parse::<u64>().ok())
-        .filter(|amount| *amount <= MOST_AMOUNT)
-    {
+    match order.strip_prefix("bump=").and_then(|amount| amount.parse::<u64>().ok()) {
         Some(_) if recovery.is_leaving().await => {
             return refuse(StatusCode::CONFLICT, &with_doctor("its log ends its own membership"));
         }
         Some(_) if node.upkeep.prevents_restart() => {
             return refuse(StatusCode::CONFLICT, &with_doctor("its files are lost or damaged, so it cannot restart"));
         }
-        Some(amount) => {
-            warn!("bump-amount" = amount, "restarting as a cluster of its own, as `cluster recover` has asked");
-            node.lifecycle.request_recovery(amount);
+        Some(_) => {
+            warn!("restarting as a cluster of its own, as `cluster recover` has asked");
+            node.lifecycle.request_recovery();
         }
         None if order == "leave" => {
             warn!("stopping, because `cluster recover` has made a new cluster without this member");

@@ -18,8 +18,8 @@ pub(crate) struct Lifecycle {
     is_left_out: AtomicBool,
     /// Whether the member has yet to obey `--root-password-file`.
     awaits_users: AtomicBool,
-    /// The amount by which `cluster recover` wants the revision raised, once it has chosen this member.
-    recovery: watch::Sender<Option<u64>>,
+    /// Whether `cluster recover` has chosen this member.
+    recovery: watch::Sender<bool>,
     /// Whether gRPC's health service reports that this member serves requests.
     is_serving: watch::Sender<bool>,
     /// `StopGRPCServiceOnDefrag`: whether it reports the contrary during a defragmentation.
@@ -39,7 +39,7 @@ impl Lifecycle {
             removal_reported: watch::Sender::new(false),
             is_left_out: AtomicBool::new(false),
             awaits_users: AtomicBool::new(false),
-            recovery: watch::Sender::new(None),
+            recovery: watch::Sender::new(false),
             is_serving: watch::Sender::new(true),
             stops_on_defrag,
             diverted,
@@ -84,11 +84,11 @@ impl Lifecycle {
         self.is_left_out.load(Ordering::Acquire)
     }
 
-    pub(crate) fn request_recovery(&self, bump_amount: u64) {
-        self.recovery.send_replace(Some(bump_amount));
+    pub(crate) fn request_recovery(&self) {
+        self.recovery.send_replace(true);
     }
 
-    pub(crate) fn watch_recovery(&self) -> watch::Receiver<Option<u64>> {
+    pub(crate) fn watch_recovery(&self) -> watch::Receiver<bool> {
         self.recovery.subscribe()
     }
 

@@ -54,6 +54,10 @@ impl Proposer for Node {
     fn has_users(&self) -> bool {
         self.auth().is_enabled()
     }
+
+    fn after_skipped(&self, rev: i64) -> i64 {
+        self.views.newest().after_skipped(rev)
+    }
 }
 
 /// The generation that this member can announce beside the etcds of its cluster. `None` if that depends on an etcd

@@ -195,10 +195,9 @@ fn run(config: Config, end: watch::Sender<Option<Result<(), String>>>, state: Ar
     context.telemetry.audit.flush();
     ending.borrow().clone().unwrap_or(Ok(()))?;
     match stopped.map_err(|_| "the member has panicked")?? {
-        Stopped::Recovery(amount) => Err(format!(
-            "`cluster recover` has chosen this member: start it once with force-new-cluster=true and \
-             force-new-cluster-bump-amount={amount}"
-        )),
+        Stopped::Recovery => {
+            Err("`cluster recover` has chosen this member: start it once with force-new-cluster=true".to_owned())
+        }
         _ if is_closed => Ok(()),
         _ => Err(format!(
             "the member's files are still open after {CLOSE_LIMIT:?}, and stay locked: does its disk hang?"

@@ -78,7 +78,7 @@ impl Exit {
         match record_stop(self.flags, &self.files, cause, reason) {
             Ok(Ending::Restart) if matches!(self.owner, Owner::Process) => {
                 error!(error = reason, "the data of this member is damaged; restarting for a repair");
-                error!(error = %recovery::start_again(None), "failed to restart; the next start repairs the damage");
+                error!(error = %recovery::start_again(false), "failed to restart; the next start repairs the damage");
             }
             Ok(_) => {}
             Err(error) => warn!(%error, "failed to leave a marker for the next start"),

@@ -48,6 +48,7 @@ mod running;
 mod serving;
 mod shutdown;
 pub mod signals;
+mod skip;
 pub mod systemd;
 mod waiting;
 

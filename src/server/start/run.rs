@@ -51,7 +51,7 @@ pub fn run(mut config: Config) -> Result<(), Error> {
         Stopped::Signal(signal) => end_by_signal(signal),
         // As in etcd, a removed member exits with status 0, because restarting it would be pointless.
         Stopped::Removed | Stopped::Embedded { .. } => {}
-        Stopped::Recovery(amount) => return Err(recovery::restart(amount).into()),
+        Stopped::Recovery => return Err(recovery::restart().into()),
     }
     Ok(())
 }
@@ -87,8 +87,8 @@ pub(super) enum Stopped {
     Signal(i32),
     /// This member was removed from the cluster.
     Removed,
-    /// `cluster recover` has chosen this member, and this is the amount by which its revision is raised.
-    Recovery(u64),
+    /// `cluster recover` has chosen this member.
+    Recovery,
 }
 
 /// Signals, or the program that embeds the member.

@@ -19,7 +19,7 @@ use super::run::{StopRequests, Stopped};
 use super::running::Running;
 use super::shutdown::CLOSING_LIMIT;
 use super::systemd::Systemd;
-use super::{ready, recovery};
+use super::{ready, recovery, skip};
 use crate::cluster::helper;
 use crate::config::Config;
 use crate::connection::listen::Listener;
@@ -86,7 +86,7 @@ impl<'a> Serving<'a> {
             biased;
             stopped = &mut removed => Some(stopped),
             stopped = &mut departs => Some(stopped),
-            () = self.publish(node) => None,
+            () = self.publish(member) => None,
             never = self.serve_alone(node, clients) => match never {},
         };
         if let Some(stopped) = early {
@@ -113,8 +113,10 @@ impl<'a> Serving<'a> {
         Ok((stopped, true))
     }
 
-    async fn publish(&self, node: &Arc<Node>) {
+    async fn publish(&self, member: &Running) {
+        let node = &member.node;
         versions::publish(node, &self.config.name, &strings(&self.config.advertise_client_urls)).await;
+        skip::until_skipped(member).await;
         if let Some(password) = &self.root_password {
             root::require_login(node, password).await;
         }
@@ -150,7 +152,7 @@ impl<'a> Serving<'a> {
         let mut recovery = node.lifecycle.watch_recovery();
         let stopped = tokio::select! {
             () = node.removed() => Stopped::Removed,
-            Ok(amount) = recovery.wait_for(Option::is_some) => Stopped::Recovery(amount.unwrap_or_default()),
+            Ok(_) = recovery.wait_for(|is_chosen| *is_chosen) => Stopped::Recovery,
         };
         if stopped == Stopped::Removed {
             // The other members refuse what this one would pass on.

@@ -46,7 +46,7 @@ impl Shutdown<'_> {
             return member.stop().await;
         }
         log_stop(stopped, config);
-        if !matches!(stopped, Stopped::Recovery(_)) {
+        if stopped != Stopped::Recovery {
             systemd.stopping();
         }
         requests.signals.into_iter().for_each(Signals::exit_on_second);
@@ -96,7 +96,7 @@ pub(super) fn log_stop(stopped: Stopped, config: &Config) -> Stopped {
                 "this member cannot start again; keep its data-dir until you know that the cluster has the data"
             );
         }
-        Stopped::Recovery(_) | Stopped::Embedded { .. } => {}
+        Stopped::Recovery | Stopped::Embedded { .. } => {}
     }
     stopped
 }

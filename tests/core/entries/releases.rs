@@ -30,6 +30,10 @@ impl Proposer for At<'_> {
     fn has_users(&self) -> bool {
         true
     }
+
+    fn after_skipped(&self, rev: i64) -> i64 {
+        rev
+    }
 }
 
 impl Machine {

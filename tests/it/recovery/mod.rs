@@ -11,6 +11,7 @@ pub mod one_command;
 pub mod recover;
 pub mod repair;
 pub mod replace;
+pub mod revisions;
 pub mod salvage;
 pub mod snapshot;
 pub mod two_sites;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lockstep_core::member::watch::What;
 use lockstep_core::mvcc::View;
-use lockstep_core::mvcc::read::Read;
+use lockstep_core::mvcc::read::{Error, Read, Revision};
 use lockstep_core::ports::clock::Instant;
 use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest};
@@ -16,6 +16,8 @@ use crate::random::{Purpose, Random};
 pub(super) const TTL_MS: u64 = 4_000;
 /// It sorts before [`KEY_PREFIX`].
 const LEASE_PREFIX: &str = "lease/";
+/// A skip of revisions puts and deletes such a key.
+const SKIP_PREFIX: &str = "\0skipped-from/";
 /// More than there are machines.
 const IDS_A_MS: u64 = 100;
 const USED_TWICE: &str = "a revision is used twice";
@@ -83,11 +85,12 @@ impl Ledger {
         let lineage = self.lineage(&truth.past).expect("it has committed a request");
         lineage.acknowledged.insert(write.number, before);
         lineage.ids.insert(truth.member_id, true);
-        let Some((_, seen)) = lineage.recovered_from else { return };
-        sometimes!("judged: fleet's revision after a recovery");
-        if revision <= seen {
-            self.object(USED_TWICE, &format!("writes at {revision}, but clients saw {seen} before the recovery"));
+        let floor = lineage.floor;
+        sometimes!(floor > 0, "judged: fleet's revision after a recovery");
+        if revision <= floor {
+            self.object(USED_TWICE, &format!("writes at {revision}, but clients saw {floor} before its history began"));
         }
+        self.seen = self.seen.max(revision);
     }
 
     pub(super) fn reads(&mut self, truth: &Truth, after: u64, shown: &Writes) {
@@ -95,17 +98,18 @@ impl Ledger {
         self.demand_writes(truth, after, shown, "a read lacks an acknowledged write");
     }
 
-    /// The client goes on where it was: in its history, or in one that `cluster recover` has made of that. After other
-    /// new histories the manual has clients restarted, and they ask for all events.
+    /// The client goes on where it was: in its history, or in a later one that lacks what the client has seen, and so
+    /// must cancel the watch. Other clients ask for all events.
     pub(super) fn resume(&mut self, truth: &Truth, cursor: &mut Cursor, view: &View) {
+        let floor = self.lineage(&truth.past).map_or(0, |lineage| lineage.floor);
+        let is_lost = match view.rows(Revision { main: cursor.revision, sub: 0 }, 1) {
+            Ok(rows) => rows.first().is_some_and(|row| row.revision.main > floor),
+            Err(error) => error == Error::Compacted,
+        };
         if cursor.past == truth.past {
             // Reads and writes are judged for lost revisions.
             cursor.revision = cursor.revision.min(view.rev());
-        } else if self
-            .lineage(&truth.past)
-            .and_then(|it| it.recovered_from.as_ref())
-            .is_none_or(|it| it.0 != cursor.past)
-        {
+        } else if !is_lost || !(2..=floor).contains(&cursor.revision) {
             *cursor = Cursor { past: truth.past.clone(), revision: view.compact_rev().max(1) };
         }
     }
@@ -113,16 +117,18 @@ impl Ledger {
     /// Each revision has one event, and the client watches all keys.
     pub(super) fn tells(&mut self, truth: &Truth, cursor: &mut Cursor, events: &[Event]) {
         if cursor.past != truth.past {
-            self.object(USED_TWICE, "continues a watch from before the recovery");
+            self.object(USED_TWICE, "continues a watch from another history");
         }
         for event in events {
             let kv = event.kv.as_ref().expect("an event has a key");
             let (revision, key) = (kv.mod_revision, String::from_utf8_lossy(&kv.key));
             sometimes!("judged: fleet sends an event");
-            if revision != cursor.revision + 1 {
+            let is_skip =
+                key.starts_with(SKIP_PREFIX) && event.r#type() == EventType::Put && revision > cursor.revision;
+            if revision != cursor.revision + 1 && !is_skip {
                 self.object("a watch skips or repeats", &format!("sends {revision} after {}", cursor.revision));
             }
-            cursor.revision = revision;
+            (cursor.revision, self.seen) = (revision, self.seen.max(revision));
             if let Some(lease) = Lease::of_key(&kv.key).filter(|_| event.r#type() == EventType::Delete) {
                 sometimes!("judged: fleet ends a lease");
                 if self.now.saturating_since(lease.asked()) < TTL_MS {
@@ -133,10 +139,11 @@ impl Ledger {
         }
     }
 
-    /// The member has canceled the watch. Nobody compacts, except `cluster recover`.
+    /// The member has canceled the watch. Nobody compacts, except with a bump.
     pub(super) fn ends_watch(&mut self, truth: &Truth, cursor: &mut Cursor, end: &What, view: &View) {
         match end {
             What::Compacted(_) if cursor.past != truth.past => sometimes!("judged: fleet's watch after a recovery"),
+            What::Compacted(_) if view.after_skipped(cursor.revision + 1) > cursor.revision + 1 => {}
             What::Lost(_) if view.known_damage() > 0 => {}
             _ => self.object("a watch ends without a cause", &format!("answers {end:?}")),
         }

@@ -38,7 +38,7 @@ pub(super) struct Host {
     pub forces: bool,
     /// `--replica`. The initial machines name this one in `--replica-peer-urls`.
     pub is_replica: bool,
-    /// `cluster recover` restarts the process, and raises its revision by so much.
+    /// `cluster recover` restarts the process, and bumps its revision by so much, unless that is 0.
     pub order: Option<i64>,
     pub volume: Volume,
     pub unmounted: Option<Volume>,
@@ -88,6 +88,8 @@ pub(super) struct Running {
     pub guard: Guard,
     pub guard_wakes: Option<Instant>,
     pub border: Border,
+    /// When it has published itself, until it serves.
+    pub published: Option<Instant>,
     pub helper: Helper,
     pub hearing: Option<Hearing>,
     /// Since when each stream that this member has dialled is open, by the ID of the peer.

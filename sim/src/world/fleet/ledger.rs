@@ -9,7 +9,8 @@
 //! * No member follows, fetches from, or gives up its files for another history.
 //! * Only a forced cluster stops others. It stops those that reach it, and they stay out.
 //! * No last sound copy of an acknowledged write is put aside or deleted, and no member serves without such a write.
-//! * A watch gets each revision once, and all members tell the same change for it. A recovery cancels the watch.
+//! * A watch gets each revision once, and all members tell the same change for it.
+//! * A restored or forced history writes above all earlier revisions, and cancels a watch that has seen what it lacks.
 //! * A lease lasts for its TTL, and then ends, also in a new history.
 //! * No empty member starts a cluster beside data that it could know of, or joins by mistake.
 //! * Neither a clone beside its original starts, nor a cluster by a stale force flag beside a majority.
@@ -102,8 +103,8 @@ pub(super) struct Lineage {
     root: usize,
     /// The history that it was forced out of.
     former: Past,
-    /// Likewise if `cluster recover` has done that, with the newest revision that clients had seen there.
-    pub recovered_from: Option<(Past, i64)>,
+    /// If it was restored or forced: the highest revision that any client had seen before. Otherwise 0.
+    pub floor: i64,
     /// The key that clients have seen change at each revision.
     pub changes: BTreeMap<i64, Bytes>,
     /// Each write, with the number of those that were acknowledged before it.
@@ -130,6 +131,8 @@ pub(super) struct Amnesia {
 pub(super) struct Ledger {
     pub lineages: Vec<Lineage>,
     pub acknowledged: u64,
+    /// The highest revision that any client has seen.
+    pub seen: i64,
     /// The machine that is being judged.
     pub at: u64,
     pub now: Instant,
@@ -189,8 +192,18 @@ impl Ledger {
         }
         let (beginning, index) = (self.beginning(&truth.past).clone(), self.lineages.len());
         let root = self.lineage(&truth.past).map_or(index, |former| former.root);
+        // The force of a sole member is a restart.
+        let (seen, is_alone) = (self.seen, truth.peers.is_empty());
+        let floor = self.lineage(&truth.past).filter(|_| is_alone).map_or(seen, |former| former.floor);
         let acknowledged = truth.writes.iter().map(|number| (*number, 0)).collect();
-        self.lineages.push(Lineage { beginning, root, former: truth.past.clone(), acknowledged, ..Lineage::default() });
+        self.lineages.push(Lineage {
+            beginning,
+            root,
+            former: truth.past.clone(),
+            floor,
+            acknowledged,
+            ..Lineage::default()
+        });
         (truth.past, truth.is_rolled_back, truth.is_shown_old) = (Past::Of(index), false, false);
     }
 
@@ -231,7 +244,8 @@ impl Ledger {
                 );
             }
             let (beginning, first) = (truth.past.clone(), request.to_vec());
-            self.lineages.push(Lineage { beginning, first, root: index, ..Lineage::default() });
+            let floor = if beginning == Past::Empty { 0 } else { self.seen };
+            self.lineages.push(Lineage { beginning, first, root: index, floor, ..Lineage::default() });
         }
         self.copies(truth, &Past::Of(index));
     }
@@ -302,10 +316,8 @@ impl Ledger {
     pub(super) fn recovers(&mut self, truth: &Truth, former: &Past, mut answered: Writes) {
         let Some(lineage) = self.lineage(former).filter(|_| truth.past != *former) else { return };
         answered.retain(|number| lineage.owes(*number));
-        let seen = lineage.changes.keys().next_back().copied().unwrap_or(0);
         let forced = self.lineage(&truth.past).expect("it was forced");
         answered.into_iter().for_each(|number| _ = forced.acknowledged.entry(number).or_insert(0));
-        forced.recovered_from = Some((former.clone(), seen));
     }
 
     /// `salvage` has made a store with these writes, and reports no loss.

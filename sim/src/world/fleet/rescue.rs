@@ -8,12 +8,12 @@ use bytes::Bytes;
 use lockstep_core::bit_flip::Corrector;
 use lockstep_core::interop::store::{self, Everything};
 use lockstep_core::member::apply::{Applier, Input};
-use lockstep_core::member::archive::catalog::unseen_revision;
 use lockstep_core::member::boot::{SNAP_DIR, STORE_PATH};
 use lockstep_core::member::life_cycle::{Candidate, best_copy};
 use lockstep_core::member::remains::{self, Remains};
 use lockstep_core::member::repair::Obstacle;
 use lockstep_core::member::salvage::{Kinship, kinship};
+use lockstep_core::member::skip::unused_revision;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::mvcc::{Backend, Options, Store};
 use lockstep_core::ports::disk::Disk;
@@ -49,7 +49,8 @@ impl Fleet {
         let seen = survivors.iter().map(|(_, it)| it.view().rev()).max().ok_or("it is no member")?;
         let leavers = Vec::from_iter(survivors.iter().map(|(at, _)| *at));
         let (best, chosen) = best_copy(survivors, describe).expect("there is a survivor");
-        let amount = unseen_revision(seen, 0) - chosen.view().rev();
+        // Some operators give `--force-new-cluster-bump-amount`.
+        let amount = if seen % 4 == 0 { unused_revision(seen, self.unix_ms()) - chosen.view().rev() } else { 0 };
         let last = self.last_entry(best);
         let (former, mut answered) = (self.hosts[&best].volume.truth.past.clone(), Writes::new());
         for (other, host) in &self.hosts {

@@ -8,6 +8,7 @@ use lockstep_core::member::raft::{Input, Role};
 use lockstep_core::member::ready::Awaited;
 use lockstep_core::member::repair::files::Peers;
 use lockstep_core::member::repair::{Cause, rejoin};
+use lockstep_core::member::skip::{self, Step};
 use lockstep_core::mvcc::read::Revision;
 use lockstep_core::sometimes;
 use lockstep_proto::raftpb::{EntryType, MessageType};
@@ -48,6 +49,7 @@ impl Fleet {
             self.tell_guard(at, guard::Input::Wake);
         }
         self.dial_peers(at);
+        self.skip_revisions(at);
         if self.running(at)?.ticks % REQUEST_TICKS == 1 {
             self.request(at);
         }
@@ -132,12 +134,32 @@ impl Fleet {
         }
     }
 
+    /// The wall clock of all machines.
+    pub(super) fn unix_ms(&self) -> u64 {
+        skip::EPOCH_MS + 1_000_000_000 + self.now.0
+    }
+
+    fn skip_revisions(&mut self, at: u64) -> Option<()> {
+        let (now, unix_ms, expires) = (self.now, self.unix_ms(), self.expires());
+        let running = self.running_mut(at)?;
+        let (waited_ms, is_connected) =
+            (now.saturating_since(running.published?), |id| running.streams.contains_key(&id));
+        match skip::next_step(&running.view(), running.membership(), is_connected, waited_ms, unix_ms).ok()? {
+            Step::Serve => running.published = None,
+            Step::Wait => {}
+            Step::Propose(request) => _ = running.member.propose_and_forget(*request, expires),
+        }
+        Some(())
+    }
+
     fn request(&mut self, at: u64) -> Option<()> {
         let expires = self.expires();
         let running = self.running_mut(at)?;
         if let Some(publications) = &mut running.publications {
             publications.extend(running.member.publish(at, expires));
-        } else if running.is_replica() || !running.membership().member(running.local.member_id)?.is_learner {
+        } else if running.published.is_none()
+            && (running.is_replica() || !running.membership().member(running.local.member_id)?.is_learner)
+        {
             self.send_requests(at);
         }
         Some(())
@@ -193,8 +215,9 @@ impl Fleet {
 
     fn applied(&mut self, at: u64, request: u64) -> Option<()> {
         self.answer_write(at, request);
-        let running = self.running_mut(at)?;
+        let (now, running) = (self.now, self.running_mut(at)?);
         if running.publications.take_if(|ids| ids.contains(&request)).is_some() {
+            running.published = Some(now);
             let (local, membership) = (running.local, running.membership());
             let is_ready = Awaited::of(local, &[peer_url(at)], running.joins, membership) != Awaited::Promotion;
             let (is_learner, history) =

@@ -23,7 +23,6 @@ use super::Fleet;
 use super::host::{Host, Process, Running, TOKEN, Waiting, home, initial, machine_at};
 use super::jobs::Jobs;
 use super::ledger::Past;
-use crate::clock::unix_ns;
 use crate::fault::change::peer_url;
 use crate::member::{self, SimMember};
 
@@ -260,13 +259,13 @@ impl Fleet {
         member.replace_disk(self.hosts[&at].volume.disk.clone());
         member.set_clock(self.now);
         member.has_replica_flag = self.hosts[&at].is_replica;
-        if let Some(amount) = self.hosts[&at].order
+        if let Some(amount) = self.hosts[&at].order.filter(|amount| *amount > 0)
             && let Ok(booted) = boot::boot(files.disk.clone(), files.wal_disk.clone(), &config)
         {
             bump::raise_revision(booted, amount).expect("its disk works");
         }
         // As in the server, the clock keeps a disk that was rolled back from repeating a boot epoch.
-        let events = match member.boot_with(&config, unix_ns(self.now) as u64 / 1_000_000_000) {
+        let events = match member.boot_with(&config, self.unix_ms() / 1_000) {
             Ok(events) => events,
             Err(error) => {
                 start.failed(&error);
@@ -292,6 +291,7 @@ impl Fleet {
             guard: Guard::new(local, &status, joins),
             guard_wakes: None,
             border,
+            published: None,
             helper: Helper::new(local.member_id, self.flags()),
             hearing: None,
             streams: Default::default(),

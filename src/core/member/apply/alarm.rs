@@ -118,6 +118,7 @@ fn refusal_by(is_raised: impl Fn(AlarmType) -> bool, command: Command<'_>) -> Op
             | Command::LogIn(_)
             | Command::V2(_)
             | Command::ChangeTenant(_)
+            | Command::Skip(_)
     );
     if is_exempt {
         return None;

@@ -4,7 +4,8 @@
 use lockstep_proto::etcdserverpb::{
     AlarmRequest, Announcement, ClusterMemberAttrSetRequest, ClusterVersionSetRequest, CompactionRequest,
     DeleteRangeRequest, DowngradeInfoSetRequest, InternalAuthenticateRequest, InternalRaftRequest,
-    LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, TxnRequest, V2Request,
+    LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RevisionSkip, TxnRequest,
+    V2Request,
 };
 use lockstep_proto::locksteppb::TenantChange;
 
@@ -29,6 +30,7 @@ pub enum Command<'a> {
     LogIn(&'a InternalAuthenticateRequest),
     V2(&'a V2Request),
     ChangeTenant(&'a TenantChange),
+    Skip(&'a RevisionSkip),
 }
 
 impl Command<'_> {
@@ -53,5 +55,6 @@ impl Command<'_> {
             .or_else(|| r.authenticate.as_ref().map(Command::LogIn))
             .or_else(|| r.v2.as_deref().map(Command::V2))
             .or_else(|| r.tenant_change.as_deref().map(Command::ChangeTenant))
+            .or_else(|| r.revision_skip.as_ref().map(Command::Skip))
     }
 }

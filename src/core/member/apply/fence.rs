@@ -29,7 +29,7 @@ impl Fence {
     /// Whether the log up to this command must be kept from later members. `membership` is that before the command.
     pub(super) fn is_needed(command: Command<'_>, membership: &Membership) -> bool {
         match command {
-            Command::ChangeTenant(_) => true,
+            Command::ChangeTenant(_) | Command::Skip(_) => true,
             // Beside an etcd, these are its own entries.
             Command::V2(_) => !membership.has_etcd(),
             // An upgrade: earlier releases have set no fence, and their entries may not be portable. During a migration

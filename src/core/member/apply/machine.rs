@@ -24,10 +24,10 @@ use crate::member::error::EtcdError;
 use crate::member::lease::{Change as LeaseChange, Table};
 use crate::member::membership::generation::{Generation, Rules};
 use crate::member::membership::{DEFAULT_MAX_LEARNERS, Membership, replica};
-use crate::member::portable;
 use crate::member::raft::SnapshotMeta;
 use crate::member::tenants::Tenants;
 use crate::member::v2::State as V2State;
+use crate::member::{portable, skip};
 use crate::mvcc::read::Error as StoreError;
 use crate::mvcc::{Batch, Bucket, CompactProgress, Pass, Store, View, WriteTxn};
 
@@ -485,7 +485,8 @@ impl Applier {
         if Fence::is_needed(command, &self.membership) {
             self.set_fence(step);
         }
-        if let Command::SetAttributes(set, _) = command {
+        if let Command::SetAttributes(set, announcement) = command {
+            skip::settle(&mut self.store, &self.membership, announcement);
             let membership = Arc::make_mut(&mut self.membership);
             membership.learn_history(&mut self.store, set.member_id, request.header.as_ref());
             membership.learn_role(set.member_id, request.header.as_ref());
@@ -553,6 +554,7 @@ impl Applier {
             | Command::SetAttributes(..)
             | Command::SetVersion(_)
             | Command::SetDowngrade(_)
+            | Command::Skip(_)
             | Command::LogIn(_) => Ok(()),
             // The v2 API has users of its own.
             Command::V2(_) => Ok(()),
@@ -652,6 +654,10 @@ impl Applier {
             Command::ChangeTenant(change) => {
                 step.tenants = true;
                 Ok(Response::TenantChanged(Arc::make_mut(&mut self.tenants).change(&mut self.store, change)))
+            }
+            Command::Skip(request) => {
+                skip::apply(&mut self.store, request);
+                Ok(Response::Empty)
             }
             Command::LogIn(request) => self.log_in(request, step).map_err(Into::into),
             Command::V2(request) => {

@@ -13,9 +13,6 @@ use crate::tunable::Tunable;
 pub const PAGE: usize = 1_000;
 /// The number of names that one request asks for.
 pub(super) const NAMES: Tunable = Tunable::new(PAGE, 8);
-/// No cluster writes more revisions in a millisecond. Lockstep writes about 100.
-const MOST_REVISIONS_PER_MS: u64 = 1_000;
-const DAY_MS: u64 = 86_400_000;
 
 /// The newest part of a timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -215,15 +212,6 @@ pub fn choose(all: &[Contents], target: Target) -> Result<&Contents, Refusal> {
     rivals.push(chosen.timeline.number);
     rivals.sort_unstable();
     Err(Refusal::Ambiguous(rivals))
-}
-
-/// A revision above any that a cluster can have reached, which had `revision` at a time that is `age_ms` ago.
-///
-/// Members restore one after the other, and need the same result. So the age counts as 1 day, 8 days, 64 days and so
-/// on.
-pub fn unseen_revision(revision: i64, age_ms: u64) -> i64 {
-    let days = std::iter::successors(Some(DAY_MS), |ms| Some(ms * 8)).take(6).find(|ms| *ms > age_ms);
-    revision.saturating_add((days.unwrap_or(DAY_MS << 15) * MOST_REVISIONS_PER_MS) as i64)
 }
 
 /// The numbers of all timelines, in ascending order.

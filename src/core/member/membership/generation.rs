@@ -42,6 +42,8 @@ pub enum Generation {
     EtcdRules = 7,
     /// No entry, but a rule of [locks](crate::member::queue): a call writes its key again before it wins with it.
     ClaimedKeys = 8,
+    /// The [skip](crate::member::skip) of a new history. A release that does not know this variant stops before it.
+    Skips = 9,
 }
 
 /// How an entry is applied that releases disagree about.
@@ -55,7 +57,7 @@ pub(crate) enum Rules {
 }
 
 impl Generation {
-    pub const NEWEST: Generation = Generation::ClaimedKeys;
+    pub const NEWEST: Generation = Generation::Skips;
 
     /// Whether every member, learners included, has announced this generation. Check this before each proposal that
     /// needs the generation. The answer is no while a newly added member has not started yet.

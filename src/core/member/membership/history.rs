@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
 use super::{Membership, ids};
+use crate::member::skip;
 use crate::mvcc::read::{Error, Read};
 use crate::mvcc::{Bucket, Buckets, Store, View};
 
@@ -191,6 +192,7 @@ impl Membership {
     pub(super) fn follow_force(&mut self, store: &mut Store, context: &[u8]) {
         if let Some(forced) = std::str::from_utf8(context).ok().and_then(History::in_entry) {
             self.set_history(store, forced);
+            skip::plan_forced(store);
         }
     }
 

@@ -49,6 +49,7 @@ impl Watchers {
             sometimes!("watcher canceled because compaction overtook it");
             self.cancel_compacted(watcher, view.compact_rev());
         }
+        self.cancel_skipped(view);
         let view = longer.as_ref().unwrap_or(view);
         self.long.retain(|revision, _| self.cursors.within(*revision, *revision).next().is_some());
         if self.cursors.first().is_none() || view.sweep_step() {
@@ -98,6 +99,17 @@ impl Watchers {
             }
         }
         self.chunks_made = round.chunks_made();
+    }
+
+    /// The client of a watcher that starts at a skipped revision may have seen changes that this history lacks. A
+    /// watcher from an older revision passes.
+    fn cancel_skipped(&mut self, view: &View) {
+        for skipped in view.skipped() {
+            let behind = self.cursors.within(skipped.start, skipped.end - 1);
+            for watcher in Vec::from_iter(behind.filter(|watcher| self.watchers[*watcher].start >= skipped.start)) {
+                self.cancel_compacted(watcher, skipped.end);
+            }
+        }
     }
 
     pub(super) fn advance(&mut self, watcher: usize, next: i64) {

@@ -212,6 +212,8 @@ pub(super) struct Watcher {
     pub state: State,
     /// The watcher needs no changes before this revision. The field is not updated while the watcher is synced.
     pub next: i64,
+    /// The first revision that it has asked for.
+    pub start: i64,
     pub wants: Wants,
     pub caller: u64,
     /// This watcher receives no progress notification with a lower revision than this one. A client that resumed
@@ -465,6 +467,7 @@ impl Watchers {
             group: self.groups.join(keys),
             state: State::Compacted,
             next,
+            start: next,
             wants: Wants {
                 no_put: filters(FilterType::Noput),
                 no_delete: filters(FilterType::Nodelete),

@@ -50,7 +50,7 @@ impl Builder {
         let blocks = BTreeMap::from_iter(self.blocks);
         let moving = Default::default();
         let inner = RwLock::new(Blocks { blocks, pruned: -1, keys, moving, totals, sweeps: Default::default() });
-        Index { inner, pages: Default::default(), digests: Default::default() }
+        Index { inner, pages: Default::default(), skipped: Default::default(), digests: Default::default() }
     }
 
     fn close(&mut self) {

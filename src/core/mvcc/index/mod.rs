@@ -111,6 +111,8 @@ pub(super) struct Described {
 pub(super) struct Index {
     inner: RwLock<Blocks>,
     pub pages: Pages,
+    /// The revisions that new histories have skipped.
+    pub skipped: RwLock<Vec<std::ops::Range<i64>>>,
     pub digests: Mutex<Digests>,
 }
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use lockstep_core::member::archive::catalog::Target;
+use lockstep_core::member::skip::unused_revision;
 use lockstep_host::text::time;
 
 use super::if_needed::{ACCEPT_LOSS, Leftovers, why_needless};
@@ -10,7 +11,8 @@ use super::{TO_INDEX, TO_REVISION, TO_TIME};
 use crate::client::Settings;
 use crate::commands::snapshot::{self, bump, failed, path_of};
 use crate::flags::{Flag, Kind, flag};
-use crate::offline::archive::restore::{self, Raise, Restored};
+use crate::offline::Request;
+use crate::offline::archive::restore::{self, Restored};
 use crate::offline::archive::{self, Event};
 use crate::offline::interrupt::Deferred;
 use crate::output::Output;
@@ -20,8 +22,8 @@ use crate::{Action, Context, Failure, code, emit, leaf, say_error};
 
 pub(super) const COMMAND: Command = Command {
     flags: FLAGS,
-    long: "Restores the newest state, unless a --to-… flag names another. The revision is raised above any that clients
-can have seen, and older ones are marked as compacted, so that clients list again.
+    long: "Restores the newest state, unless a --to-… flag names another. The new cluster skips all revisions that
+clients can have seen, so that they list again.
 ",
     ..leaf("restore", "<URL> [options]", "Restores a moment to a data directory or a snapshot file", Action::Run(run))
 };
@@ -30,8 +32,8 @@ const FLAGS: &[Flag] = &[
     TO_REVISION,
     TO_TIME,
     TO_INDEX,
-    flag("keep-revision", Kind::Bool, "false", "keep the revision and the history of that moment"),
-    flag("again", Kind::Bool, "false", "also pass the revisions of earlier restores; for one run, not for each member"),
+    snapshot::KEEP_REVISION,
+    flag("again", Kind::Bool, "false", "no effect: each restore passes the revisions of earlier ones"),
     flag("output", Kind::Text, "", "write this snapshot file instead of a data directory"),
     flag("if-needed", Kind::Bool, "false", "do nothing if --data-dir or one of --endpoints has a member"),
     flag("wait", Kind::Duration, "20s", "with --if-needed, how long to wait for members that are starting"),
@@ -42,7 +44,7 @@ const FLAGS: &[Flag] = &[
     snapshot::TOKEN,
     snapshot::PEER_URLS,
     snapshot::NAME,
-    flag("bump-revision", Kind::Count, "0", "raise the revision by this number, instead of the computed one"),
+    snapshot::BUMP_REVISION,
     snapshot::MARK_COMPACTED,
     flag("skip-hash-check", Kind::Bool, "false", "accepted for scripts of `snapshot restore`, no effect"),
     snapshot::MAP_SIZE,
@@ -62,11 +64,6 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     let flags = &context.flags;
     let refuse = |text: String| Err(Failure::new(code::BAD_ARGS, text));
     let (url, target, bump) = (super::url(flags, "restore")?, super::target(flags)?, bump(flags)?);
-    let ways =
-        [("keep-revision", flags.bool("keep-revision")), ("bump-revision", bump > 0), ("again", flags.bool("again"))];
-    if let [(one, _), (other, _), ..] = Vec::from_iter(ways.into_iter().filter(|(_, is_given)| *is_given))[..] {
-        return refuse(format!("--{one} and --{other} exclude each other"));
-    }
     let file = flags.changed("output").then(|| path_of(flags.bytes("output")));
     if let Some(name) = OF_A_MEMBER.iter().find(|name| file.is_some() && flags.changed(name)) {
         return refuse(format!("--{name} is for a data directory, and --output writes a snapshot file"));
@@ -74,7 +71,8 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     if let Some(path) = file.as_ref().filter(|path| path.symlink_metadata().is_ok_and(|found| found.is_file())) {
         return Err(failed(format!("--output {} exists: remove it, or name another file", path.display())));
     }
-    let request = snapshot::member_request(flags, url);
+    let keep_revision = flags.bool("keep-revision");
+    let request = Request { bump_revision: bump, keep_revision, ..snapshot::member_request(flags, url) };
     if let Some(why) = settings.map(|settings| why_needless(flags, &settings, &request)).transpose()?.flatten() {
         emit(format!("Nothing to restore: {why}.\n").as_bytes());
         return Ok(());
@@ -86,12 +84,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     let (bucket, named) = (super::open(flags, url)?, super::timeline(flags));
     let all = archive::contents(&bucket, named).map_err(failed)?;
     let plan = archive::plan_restore(&bucket, &all, named, target).map_err(failed)?;
-    let raise = match bump {
-        0 if flags.bool("keep-revision") => Raise::No,
-        0 if flags.bool("again") => Raise::above(&all, &plan, time::unix_ms()).once(),
-        0 => Raise::above(&all, &plan, time::unix_ms()),
-        amount => Raise::By(amount),
-    };
+    let seen = restore::seen(&all);
     let _signals = Deferred::begin();
     let mut stages = Stages::default();
     let mut show = |event: Event<'_>| super::show(&mut stages, event);
@@ -99,7 +92,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     let (Restored { index, revision, new_revision }, summary) = match &file {
         None => {
             let (restored, summary) =
-                restore::to_directory(&bucket, &plan, raise, &request, &mut show).map_err(failed)?;
+                restore::to_directory(&bucket, &plan, seen, &request, &mut show).map_err(failed)?;
             (restored, Some(summary))
         }
         Some(path) => {
@@ -107,7 +100,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
             let beside = output.part().map(|part| part.parent().unwrap_or(Path::new("")).to_owned());
             let above = beside.unwrap_or_else(std::env::temp_dir);
             let restored =
-                restore::to_snapshot(&bucket, &plan, raise, (&above, output.file()), &mut show).map_err(failed)?;
+                restore::to_snapshot(&bucket, &plan, bump, (&above, output.file()), &mut show).map_err(failed)?;
             say = output.info_printer();
             output.finish().map_err(failed)?;
             (restored, None)
@@ -137,17 +130,19 @@ fn run(context: &mut Context) -> Result<(), Failure> {
             newest.revision
         ));
     }
-    if matches!(raise, Raise::Unseen { repeatable, latest } if new_revision == repeatable && repeatable < latest) {
-        say_error("If clients have used an earlier restore that did not write to this archive, restore with --again.");
+    if file.is_some() && bump == 0 && !keep_revision {
+        let amount = unused_revision(seen, time::unix_ms()) - revision;
+        say_error(&format!(
+            "Lockstep skips the revisions that clients can have seen when it starts on this file. For etcd, restore \
+             the file with --bump-revision {amount} --mark-compacted."
+        ));
     }
-    if file.is_some() && flags.bool("again") {
-        say_error("Warning: restore all members from this one file. Each run with --again gives another revision.");
-    }
-    let mut same = format!("--timeline {timeline} --to-index {index} --keep-revision");
-    if new_revision > revision {
+    let mut same = format!("--timeline {timeline} --to-index {index}");
+    if keep_revision {
+        same += " --keep-revision";
+    } else if bump > 0 {
         say(&format!("The revision is now {new_revision}, and all older ones are compacted."));
-        same =
-            same.replace("--keep-revision", &format!("--bump-revision {} --mark-compacted", new_revision - revision));
+        same += &format!(" --bump-revision {bump} --mark-compacted");
     }
     if file.is_none() && request.initial_cluster.contains(',') {
         say(&format!("All members need the same state. These flags restore it: {same}"));

@@ -76,7 +76,6 @@ pub(super) struct Status {
     pub last_term: u64,
     pub last_index: u64,
     pub revision: i64,
-    pub idle_ms: u64,
     pub is_leaving: bool,
     /// `None` unless the member takes this client for `root`.
     pub archive_settings: Option<BTreeMap<String, String>>,

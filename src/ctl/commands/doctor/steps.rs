@@ -5,7 +5,6 @@
 
 use std::path::{Path, PathBuf};
 
-use lockstep_core::member::archive::catalog::unseen_revision;
 use lockstep_core::member::boot::{SNAP_DIR, STORE_PATH, WAL_DIR};
 use lockstep_core::member::repair::Obstacle;
 use lockstep_host::golang::human_bytes;
@@ -118,11 +117,9 @@ impl Steps<'_> {
         let (name, mut steps) = (source.name(), self.stop_others(source));
         // `cluster recover` needs root, who cannot log in with a password now, and a member without a leader.
         if source.status.archive_settings.is_none() || source.status.leader_id.is_some() {
-            let mut flags = vec!["--force-new-cluster".to_owned()];
-            let amount = unseen_revision(0, source.status.idle_ms);
-            flags.extend((!source.is_etcd()).then(|| format!("--force-new-cluster-bump-amount={amount}")));
+            let flags = vec!["--force-new-cluster".to_owned()];
             steps.extend(stop(source));
-            steps.push(Step::start(name, flags).noting("Do not leave them in its configuration"));
+            steps.push(Step::start(name, flags).noting("Do not leave it in its configuration"));
             return steps;
         }
         let recover = self.shell.at(&source.endpoint, "cluster recover --yes");
@@ -388,7 +385,7 @@ fn pid_to_copy_from(member: &Member) -> Option<u64> {
 fn restore_of(file: &Path) -> String {
     // etcd's own database has no digest, and is chosen only if its log is of no use.
     let skip = if file.ends_with(STORE_PATH) { " --skip-hash-check --skip-log" } else { "" };
-    format!("snapshot restore {}{skip} --bump-revision={} --mark-compacted", quoted(file), unseen_revision(0, 0))
+    format!("snapshot restore {}{skip}", quoted(file))
 }
 
 /// `None` for a member whose machine is lost.

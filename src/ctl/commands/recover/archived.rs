@@ -21,7 +21,7 @@ use crate::commands::archive;
 use crate::commands::snapshot::failed;
 use crate::offline::Request;
 use crate::offline::archive::QUIET_MS;
-use crate::offline::archive::restore::{self, CheckLost, Raise, Restored};
+use crate::offline::archive::restore::{self, CheckLost, Restored};
 use crate::offline::interrupt::Deferred;
 use crate::progress::Stages;
 
@@ -154,10 +154,10 @@ impl Archived {
         let (_signals, mut stages) = (Deferred::begin(), Stages::default());
         let plan = self.timeline(to).plan(&self.bucket, Target::Index(to.index)).map_err(unusable)?;
         let plan = plan.ok_or_else(|| unusable(format!("the archive lacks entry {}", to.index)))?;
-        let raise = Raise::above(&self.all, &plan, time::unix_ms());
+        let seen = restore::seen(&self.all);
         let may_run = Cell::new(false);
         let check_lost = || check_lost().inspect_err(|_| may_run.set(true));
-        let restored = restore::to_successor(&self.bucket, &plan, raise, request, &check_lost, &mut |event| {
+        let restored = restore::to_successor(&self.bucket, &plan, seen, request, &check_lost, &mut |event| {
             archive::show(&mut stages, event)
         });
         restored.map_err(|why| if may_run.get() { failed(why) } else { unusable(why) })

@@ -13,9 +13,9 @@ mod survey;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use lockstep_core::member::archive::catalog;
 use lockstep_core::member::repair::with_doctor;
-use lockstep_core::member::summary::Summary;
+use lockstep_core::member::skip::unused_revision;
+use lockstep_core::member::summary::{Raised, Summary};
 use lockstep_host::text::time;
 
 use self::archived::{Archived, Position};
@@ -132,18 +132,17 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     let summary = match better {
         Some((archived, to)) => {
             let check_lost = || check_again().map_err(|failure| failure.message.unwrap_or_default());
-            let (Restored { index, revision, new_revision }, summary) = archived.restore(to, &request, &check_lost)?;
+            let (Restored { index, revision, .. }, summary) = archived.restore(to, &request, &check_lost)?;
             let dir = request.data_dir.display();
             let text =
-                format!("Restored the archive to {dir}, at revision {new_revision}. Start a member on this directory.");
+                format!("Restored the archive to {dir}, up to revision {revision}. Start a member on this directory.");
             emit(format!("{text}\n").as_bytes());
             report_leavers(&settings, dismiss(&settings, survey.survivors.iter()));
             if request.initial_cluster.split(',').any(|one| one.split('=').next() != Some(&request.name)) {
                 let text = format!(
                     "Restore each other member of --initial-cluster to a new directory, with `archive restore` and: \
-                     --timeline {} --to-index {index} --bump-revision {} --mark-compacted\n",
-                    to.timeline,
-                    new_revision - revision
+                     --timeline {} --to-index {index}\n",
+                    to.timeline
                 );
                 emit(text.as_bytes());
                 snapshot::show_summary(&summary);
@@ -228,14 +227,14 @@ fn show_plan(survey: &Survey, archived: Option<&Archived>) {
 fn from_survivor(settings: &Settings, survey: &Survey, archived_revision: i64) -> Result<Summary, Failure> {
     let (best, name) = (survey.best(), survey.best().name());
     let seen = survey.survivors.iter().map(|one| one.revision).fold(archived_revision, i64::max);
-    let amount = catalog::unseen_revision(seen, best.idle_ms) - best.revision;
+    // A member of 0.6.0 skips no revisions by itself.
+    let amount = unused_revision(seen, time::unix_ms()) - best.revision;
     let signals = Deferred::begin();
     order(settings, best, &format!("bump={amount}")).map_err(|unconfirmed| {
         refused(match unconfirmed {
             Unconfirmed::NeedsRoot => format!(
                 "{name} refuses: that needs the user root, who cannot log in without a quorum, except by a \
-                 certificate. Stop all members, and start it once with --force-new-cluster \
-                 --force-new-cluster-bump-amount={amount}"
+                 certificate. Stop all members, and start it once with --force-new-cluster"
             ),
             Unconfirmed::Refused(_) if best.has_leader => {
                 format!("{name} is a learner that remembers its dead leader: restart it, and run the command again")
@@ -249,8 +248,8 @@ fn from_survivor(settings: &Settings, survey: &Survey, archived_revision: i64) -
     // While the chosen member restarts, a second run must not find another survivor to make a cluster of.
     let leavers = dismiss(settings, survey.survivors.iter().filter(|other| other.member_id != best.member_id));
     drop(signals);
-    let revision = wait_for_restart(settings, best, best.revision + amount)?;
-    emit(format!("{name} is a cluster of its own, at revision {revision}; all older ones are compacted.\n").as_bytes());
+    let revision = wait_for_restart(settings, best, seen)?;
+    emit(format!("{name} is a cluster of its own, at revision {revision}.\n").as_bytes());
     if best.is_replica() {
         emit(b"Members of the former site return as replicas: use `member add --replica`, and do not promote them.\n");
         emit(format!("{name} is a voter now: remove --replica from its configuration.\n").as_bytes());
@@ -258,17 +257,18 @@ fn from_survivor(settings: &Settings, survey: &Survey, archived_revision: i64) -
     report_leavers(settings, leavers);
     let id = |hex: &str| u64::from_str_radix(hex, 16).unwrap_or_default();
     let (cluster_id, members) = (id(&best.cluster_id), vec![(id(&best.member_id), name.to_owned())]);
-    Ok(Summary { cluster_id, members, revision, is_raised: true, stops_old_members: true })
+    Ok(Summary { cluster_id, members, revision, raised: Raised::BySkip, stops_old_members: true })
 }
 
 /// Returns the member's new revision. With `--auto-rejoin`, others may have joined it before the first look.
-fn wait_for_restart(settings: &Settings, chosen: &Page, raised_revision: i64) -> Result<i64, Failure> {
+fn wait_for_restart(settings: &Settings, chosen: &Page, seen: i64) -> Result<i64, Failure> {
     let (started, mut stages, name) = (Instant::now(), Stages::default(), chosen.name());
     while started.elapsed() < RESTART_LIMIT {
         if let Answer::Page(now) = block_on(probe::ask(settings, &chosen.url))
             && (&now.cluster_id, &now.member_id) == (&chosen.cluster_id, &chosen.member_id)
             && now.has_leader
-            && (now.members.len() == 1 || now.revision >= raised_revision)
+            && !now.plans_skip
+            && now.revision > seen
         {
             return Ok(now.revision);
         }

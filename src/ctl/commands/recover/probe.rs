@@ -40,7 +40,8 @@ pub(crate) struct Page {
     pub last_term: u64,
     pub last_index: u64,
     pub revision: i64,
-    pub idle_ms: u64,
+    #[serde(default)]
+    pub plans_skip: bool,
     pub members: Vec<Member>,
     /// 0 at a release whose learners remember a dead leader, and whose orders name no member.
     #[serde(default)]

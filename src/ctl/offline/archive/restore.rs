@@ -24,67 +24,30 @@ use crate::offline::ending::Ending;
 use crate::offline::salvage::ASIDE_DIR;
 use crate::offline::{Request, alarms};
 
-/// No cluster writes more revisions in a millisecond.
-const MOST_REVISIONS_PER_MS: i64 = 1_000;
-
-/// The revision that the restored store gets.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Raise {
-    No,
-    By(i64),
-    To(i64),
-    /// To `latest` for a single-member cluster, and otherwise to `repeatable`. A restore cannot tell the next member of
-    /// one cluster from the first member of another.
-    Unseen {
-        /// The same for members that restore one after the other.
-        repeatable: i64,
-        /// Grows with the clock faster than a cluster writes, so it is above the revisions of earlier restores, too.
-        latest: i64,
-    },
-}
-
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Restored {
     /// The last entry and the revision of the moment.
     pub index: u64,
     pub revision: i64,
+    /// After `--bump-revision`.
     pub new_revision: i64,
 }
 
 /// Fails with the reason if the archived cluster may have a quorum.
 pub(crate) type CheckLost<'a> = &'a dyn Fn() -> Result<(), String>;
 
-impl Raise {
-    /// To a revision that no client of the archived clusters can have seen.
-    pub(crate) fn above(all: &[Contents], plan: &Plan, unix_ms: u64) -> Raise {
-        let highest = all.iter().max_by_key(|one| one.newest.revision);
-        let timelines = all.iter().filter(|one| one.timeline == plan.timeline).chain(highest);
-        let age_ms = |one: &Contents| unix_ms.saturating_sub(one.newest.unix_ms);
-        let unseen = |one: &Contents| catalog::unseen_revision(one.newest.revision, age_ms(one));
-        let Some(repeatable) = timelines.map(unseen).max() else { return Raise::No };
-        // An earlier restore may have taken any timeline.
-        let restorable = all.iter().filter(|one| !one.stretches.is_empty()).chain(highest);
-        let passed = |one: &Contents| unseen(one).saturating_add(age_ms(one) as i64 * MOST_REVISIONS_PER_MS);
-        Raise::Unseen { repeatable, latest: restorable.map(passed).fold(repeatable, i64::max) }
-    }
+/// The highest revision that the archive knows of.
+pub(crate) fn seen(all: &[Contents]) -> i64 {
+    all.iter().map(|one| one.newest.revision).max().unwrap_or(0)
+}
 
-    /// For a restore whose result no other run has to compute.
-    pub(crate) fn once(self) -> Raise {
-        if let Raise::Unseen { latest, .. } = self { Raise::To(latest) } else { self }
+fn bump(store: &mut Store, amount: i64) -> Result<Restored, Error> {
+    let (index, revision) = (store.consistent_index(), store.revision());
+    let new_revision = revision.saturating_add(amount);
+    if new_revision > revision {
+        store.raise_revision(new_revision).map_err(store::Error::from)?;
     }
-
-    fn apply(self, store: &mut Store) -> Result<Restored, Error> {
-        let (index, revision) = (store.consistent_index(), store.revision());
-        let new_revision = match self {
-            Raise::No => revision,
-            Raise::By(amount) => revision.saturating_add(amount),
-            Raise::To(unseen) | Raise::Unseen { repeatable: unseen, .. } => unseen,
-        };
-        if new_revision > revision {
-            store.raise_revision(new_revision).map_err(store::Error::from)?;
-        }
-        Ok(Restored { index, revision, new_revision })
-    }
+    Ok(Restored { index, revision, new_revision })
 }
 
 /// Checks the flags of the new member and its directory, before anything is downloaded. Files that a repair has put
@@ -98,11 +61,11 @@ pub(crate) fn check(request: &Request) -> Result<(), Error> {
 pub(crate) fn to_directory(
     bucket: &dyn Bucket,
     plan: &Plan,
-    raise: Raise,
+    seen: i64,
     request: &Request,
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<(Restored, Summary), Error> {
-    make_directory(bucket, plan, raise, request, None, say)
+    make_directory(bucket, plan, seen, request, None, say)
 }
 
 /// Like [`to_directory`], and the new cluster tells members of the archived one to stop. So the directory is kept
@@ -110,23 +73,23 @@ pub(crate) fn to_directory(
 pub(crate) fn to_successor(
     bucket: &dyn Bucket,
     plan: &Plan,
-    raise: Raise,
+    seen: i64,
     request: &Request,
     check_lost: CheckLost<'_>,
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<(Restored, Summary), Error> {
-    make_directory(bucket, plan, raise, request, Some(check_lost), say)
+    make_directory(bucket, plan, seen, request, Some(check_lost), say)
 }
 
 /// Writes a snapshot in etcd's format. The store is rebuilt in a temporary folder in `above`.
 pub(crate) fn to_snapshot(
     bucket: &dyn Bucket,
     plan: &Plan,
-    raise: Raise,
+    bump_revision: i64,
     (above, out): (&Path, impl Write),
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<Restored, Error> {
-    let change = |store: &mut Store| Ok::<_, Error>((raise.apply(store)?, alarms::disarm(store)?));
+    let change = |store: &mut Store| Ok::<_, Error>((bump(store, bump_revision)?, alarms::disarm(store)?));
     let ((restored, notes), (mut store, _backend)) =
         rebuild_temporarily(bucket, plan, above, say, |replay| replay.change(change))?;
     notes.iter().for_each(|note| say(Event::Note(note)));
@@ -140,12 +103,11 @@ pub(crate) fn to_snapshot(
 fn make_directory(
     bucket: &dyn Bucket,
     plan: &Plan,
-    raise: Raise,
+    seen: i64,
     request: &Request,
     check_lost: Option<CheckLost<'_>>,
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<(Restored, Summary), Error> {
-    let raise = if ending(request, "")?.members.len() == 1 { raise.once() } else { raise };
     let history = || match catalog::history(bucket, plan.timeline.number, Some(plan.last_index)) {
         Err(error) if error.is_damage() => Ok(History::default()),
         read => read.map(Option::unwrap_or_default),
@@ -153,7 +115,7 @@ fn make_directory(
     let replaced = check_lost.map(|_| history()).transpose()?;
     let unfinished = Unfinished::begin(&request.data_dir, request.wal_dir.as_deref())?;
     let new_cluster = |store: &mut Store| {
-        let (restored, notes) = (raise.apply(store)?, alarms::disarm(store)?);
+        let (restored, notes) = (bump(store, request.bump_revision)?, alarms::disarm(store)?);
         // The `lockstepctl` of 0.3.0 keeps alarms, which is another state.
         let disarmed = if notes.is_empty() { "" } else { "/disarmed" };
         let state = format!("/{:x}/{}/{}{disarmed}", plan.timeline.id, restored.index, restored.new_revision);
@@ -161,7 +123,8 @@ fn make_directory(
         // The index goes on, so that the store can stay where it is.
         ending.start.index = ending.start.index.max(restored.index + 1);
         let former = Membership::load(store).map_err(store::Error::from)?;
-        store::revise(store, &Loaded::default(), &mut ending.keep(0))?;
+        let skip = request.plan(restored.revision, seen);
+        store::revise(store, &Loaded::default(), &mut ending.keep(0, skip))?;
         if let Some(history) = replaced {
             // Members of an etcd or an earlier release tell no history. The former cluster may have replaced others.
             let marks = [History::default(), history].map(|history| history.mark(plan.timeline.cluster_id));
@@ -174,7 +137,7 @@ fn make_directory(
         }
         store.set_consistent_index(ending.start.index, ending.start.term);
         ending.write_log(&unfinished)?;
-        Ok::<_, Error>((restored, ending.summary(restored.revision, restored.new_revision), notes))
+        Ok::<_, Error>((restored, ending.summary(restored.revision, restored.new_revision, skip), notes))
     };
     let root = unfinished.root();
     let (restored, summary, notes) = with_draft(&root, |disk| {

@@ -6,10 +6,9 @@
 use std::path::Path;
 
 use lockstep_core::interop::store::{self, Everything};
-use lockstep_core::member::archive::catalog::{Target, unseen_revision};
+use lockstep_core::member::archive::catalog::Target;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::bucket::Bucket;
-use lockstep_host::text::time;
 
 use super::kinship::{self, other_history};
 use super::{Damaged, Error, Request, State, Work, follow, merge};
@@ -72,11 +71,7 @@ fn of_backup(path: &Path, work: &mut Work<'_>) -> Result<State, Error> {
 /// The newest state of the archive, or the last one before a damaged object.
 fn of_archive(bucket: &dyn Bucket, named: Option<u64>, damaged: &Damaged, work: &mut Work<'_>) -> Result<State, Error> {
     let mut all = archive::contents(bucket, named)?;
-    let unseen = all.iter().map(|one| {
-        let age_ms = time::unix_ms().saturating_sub(one.newest.unix_ms);
-        unseen_revision(one.newest.revision, age_ms)
-    });
-    work.unseen_revision = unseen.max().unwrap_or(0);
+    work.seen = archive::restore::seen(&all);
     if let Some(id) = damaged.log.metadata.map(|owner| owner.cluster_id) {
         let timelines = archive::describe(&all);
         all.retain(|one| one.timeline.cluster_id == id && named.is_none_or(|named| named == one.timeline.number));

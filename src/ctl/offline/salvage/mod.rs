@@ -25,12 +25,12 @@ use std::sync::Arc;
 
 use lockstep_core::bit_flip::Corrector;
 use lockstep_core::interop::store;
-use lockstep_core::member::archive::catalog::unseen_revision;
 use lockstep_core::member::boot;
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::history::{self, History};
 use lockstep_core::member::repair::with_doctor;
 use lockstep_core::member::salvage::forget_root;
+use lockstep_core::member::skip::Plan;
 use lockstep_core::mvcc::read::{self, Write};
 use lockstep_core::mvcc::{self, Bucket, Store, View};
 use lockstep_core::ports::bucket;
@@ -119,8 +119,8 @@ struct Work<'a> {
     root: PathBuf,
     folders: usize,
     report: Report,
-    /// A revision that no cluster of the archive can have reached.
-    unseen_revision: i64,
+    /// The highest revision that the archive knows of.
+    seen: i64,
     /// The last entry that the archive knows of, even if it cannot restore it.
     archived_index: u64,
     show: &'a mut dyn FnMut(&str, u64, u64),
@@ -135,14 +135,8 @@ pub(crate) fn salvage(request: &Request<'_>, show: &mut dyn FnMut(&str, u64, u64
     directory::check_apart(created, [Some(request.data_dir.as_path()), wal_dir], "the damaged member")?;
     Unfinished::check_named(["--output", "--output-wal-dir"], &request.output, output_wal_dir)?;
     let unfinished = Unfinished::begin(&request.output, output_wal_dir)?;
-    let mut work = Work {
-        root: unfinished.root(),
-        folders: 0,
-        report: Report::default(),
-        unseen_revision: 0,
-        archived_index: 0,
-        show,
-    };
+    let mut work =
+        Work { root: unfinished.root(), folders: 0, report: Report::default(), seen: 0, archived_index: 0, show };
     // Store and log have a budget each, so that damage in one does not prevent corrections in the other.
     let correctors = [Corrector::default(), Corrector::default()];
     let damaged = Damaged::read(&stopped, request, &correctors, &mut work)?;
@@ -339,7 +333,7 @@ fn write(
     work: &mut Work<'_>,
 ) -> Result<(), Error> {
     let State { mut replay, sources, _scratch } = state;
-    let Work { report, show, unseen_revision: unseen, .. } = work;
+    let Work { report, show, seen, .. } = work;
     replay.apply(Vec::new())?;
     report.settle(&replay.applier.view())?;
     report.decisions.settle(&replay.applier.view(), replay.applier.auth())?;
@@ -360,22 +354,23 @@ fn write(
             forget_root(store)?;
         }
         let known = damaged.surveys.iter().map(Survey::revision).fold(store.revision(), i64::max);
-        let safe = unseen_revision(known, 0).max(*unseen);
-        store.raise_revision(request.bump_revision.map_or(safe, |amount| known + amount))?;
+        // The salvaged history may have holes, so it is compacted in any case.
+        store.raise_revision(known + request.bump_revision.unwrap_or(1))?;
         Ok::<_, Error>(alarms::disarm(store)?)
     })?;
     report.removed_alarms = notes.len();
     report.notes.extend(notes);
     let revision = store.revision();
+    let plan = request.bump_revision.map_or(Plan::Skip { after: revision - 1, seen: *seen }, |_| Plan::Keep);
     let view = store.publish(store.consistent_index());
 
     // The ids depend on the state. So old members are rejected, and so are members that were salvaged differently.
     let own = damaged.own(&members, request).or(damaged.own(&damaged.members, request));
     let ending = ending(request, own, &format!("/salvaged/{revision}/{:x}", view.hash()?))?;
     let mut show = |bytes: u64| show("writing the store", bytes, view.size_bytes());
-    store::copy(&unfinished.disk()?, STORE, &view, &mut show, &mut ending.keep(0))?;
+    store::copy(&unfinished.disk()?, STORE, &view, &mut show, &mut ending.keep(0, plan))?;
     ending.write_log(unfinished)?;
-    (report.summary, report.members) = (ending.summary(report.revision, revision), ending.members);
+    (report.summary, report.members) = (ending.summary(report.revision, revision, plan), ending.members);
     Ok(())
 }
 

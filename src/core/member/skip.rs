@@ -1,0 +1,152 @@
+//! No revision means two things: a new history, restored or forced, skips all that a former one can have used.
+//!
+//! 1. The restore, the first boot on restored data, or the force stores a [`Plan`].
+//! 2. After its publication, and before it serves, each member asks [`next_step`]. While the plan stands, the member
+//!    proposes a skip to a revision from its clock. So members that were restored at different times agree.
+//! 3. The first such entry takes effect, and ends the plan. The entry does not depend on the plan.
+//!
+//! An etcd or an earlier release cannot apply that entry, so its publication ends the plan.
+
+use lockstep_proto::etcdserverpb::{Announcement, InternalRaftRequest, RevisionSkip};
+use serde::{Deserialize, Serialize};
+
+use super::membership::Membership;
+use super::membership::generation::Generation;
+use crate::mvcc::read::{Error, Read, Revision};
+use crate::mvcc::{Bucket, Buckets, Store, View};
+
+/// In the bucket `cluster`, where etcd and earlier releases ignore it.
+pub const KEY: &[u8] = b"lockstepSkip";
+/// The start of 2026, in Unix time.
+pub const EPOCH_MS: u64 = 1_767_225_600_000;
+/// No cluster keeps up this rate from its start on.
+const REVISIONS_PER_MS: u64 = 100;
+/// Lua prints smaller numbers exactly. The clock arrives here in 2057.
+const LIMIT: u64 = 100_000_000_000_000;
+/// What is skipped without a usable clock: more than a day at that rate.
+const MARGIN: i64 = 10_000_000_000;
+/// How long a member waits for connected members to say which release they run.
+const PATIENCE_MS: u64 = 3_000;
+
+/// What a history that has not served yet does about its revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Plan {
+    /// The operator has chosen the revision.
+    Keep,
+    /// The histories are the same up to the revision `after`, and a former one is known to have reached `seen`.
+    Skip { after: i64, seen: i64 },
+}
+
+/// What a member that has published itself does next.
+#[derive(Debug, PartialEq)]
+pub enum Step {
+    Serve,
+    /// Ask again soon.
+    Wait,
+    /// Ask again when the request has been applied, or has taken too long.
+    Propose(Box<InternalRaftRequest>),
+}
+
+impl Plan {
+    pub fn load(store: &impl Buckets) -> Result<Option<Plan>, Error> {
+        Ok(store.entry(Bucket::Cluster, KEY)?.and_then(|row| serde_json::from_slice(&row).ok()))
+    }
+
+    pub fn to_row(self) -> Vec<u8> {
+        serde_json::to_vec(&self).expect("numbers")
+    }
+}
+
+/// A revision above all that a history can have used by now, if it is known to have reached `seen`.
+///
+/// Each history that has skipped began at the number that the clock gave then, and has grown more slowly since.
+pub fn unused_revision(seen: i64, unix_ms: u64) -> i64 {
+    Some(by_clock(unix_ms) as i64).filter(|now| now - 2 > seen).unwrap_or(seen.saturating_add(MARGIN))
+}
+
+/// 0 for a clock that is obviously wrong. Terms follow this number, too: Patroni refuses a member whose term is lower
+/// than one that it has seen under the same cluster ID.
+pub(super) fn by_clock(unix_ms: u64) -> u64 {
+    Some(unix_ms.saturating_sub(EPOCH_MS).saturating_mul(REVISIONS_PER_MS)).filter(|it| *it < LIMIT).unwrap_or(0)
+}
+
+/// `waited_ms` is the time since the member's publication.
+pub fn next_step(
+    view: &View,
+    membership: &Membership,
+    is_connected: impl Fn(u64) -> bool,
+    waited_ms: u64,
+    unix_ms: u64,
+) -> Result<Step, Error> {
+    let Some(Plan::Skip { after, seen }) = Plan::load(view)?.filter(|_| !mutation!(RevisionsUsedAgain)) else {
+        return Ok(Step::Serve);
+    };
+    if waited_ms < PATIENCE_MS && Generation::Skips.unknown_to(membership).any(|member| is_connected(member.id)) {
+        return Ok(Step::Wait);
+    }
+    // Leases may have expired since `after`.
+    let skip = RevisionSkip { first: after + 1, at: view.rev(), to: unused_revision(seen.max(view.rev()), unix_ms) };
+    Ok(Step::Propose(Box::new(InternalRaftRequest { revision_skip: Some(skip), ..Default::default() })))
+}
+
+pub(super) fn apply(store: &mut Store, skip: &RevisionSkip) {
+    if store.revision() == skip.at {
+        sometimes!("new history skipped revisions");
+        store.skip(skip.first..skip.to);
+        store.bucket_delete(Bucket::Cluster, KEY);
+    }
+}
+
+/// At a boot on restored data on which no cluster has served. etcd's tools store no plan.
+pub(super) fn plan_restored(store: &mut Store) -> Result<(), Error> {
+    let view = store.view();
+    let has_newest_row = || view.rows(Revision { main: view.rev(), sub: 0 }, 1).is_ok_and(|rows| !rows.is_empty());
+    if Plan::load(store)?.is_none() {
+        let is_bumped = view.compact_rev() == view.rev() && !has_newest_row();
+        let plan = if is_bumped { Plan::Keep } else { Plan::Skip { after: view.rev(), seen: 0 } };
+        store.bucket_put(Bucket::Cluster, KEY, &plan.to_row());
+    }
+    Ok(())
+}
+
+/// Applies the entry with which a force begins a history.
+pub(super) fn plan_forced(store: &mut Store) {
+    if !matches!(Plan::load(store), Ok(Some(Plan::Skip { .. }))) {
+        store.bucket_put(Bucket::Cluster, KEY, &Plan::Skip { after: store.revision(), seen: 0 }.to_row());
+    }
+}
+
+/// Applies a publication. `membership` is that before it.
+pub(super) fn settle(store: &mut Store, membership: &Membership, announcement: Option<&Announcement>) {
+    let Ok(Some(plan)) = Plan::load(store) else { return };
+    let is_able = announcement.is_some_and(|it| it.generation >= Generation::Skips as u64);
+    // An earlier release has served on the restored data, and has left the plan alone. A forced member is alone, and
+    // its plan is newer than its last publication.
+    let is_stale =
+        membership.history().recovery == 0 && Generation::Skips.unknown_to_running(membership).next().is_some();
+    if plan == Plan::Keep || !is_able || is_stale {
+        store.bucket_delete(Bucket::Cluster, KEY);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revision_follows_a_usable_clock() {
+        const YEAR_MS: u64 = 365 * 86_400_000;
+        let cases = [
+            (7, EPOCH_MS + YEAR_MS, 3_153_600_000_000),
+            (3_153_600_000_007, EPOCH_MS + YEAR_MS + 1, 3_153_600_000_100),
+            (7, EPOCH_MS + 31 * YEAR_MS, 97_761_600_000_000),
+            (3_153_600_000_007, EPOCH_MS + 1, 3_163_600_000_007),
+            (7, 0, 10_000_000_007),
+            (7, EPOCH_MS + 32 * YEAR_MS, 10_000_000_007),
+            (7, u64::MAX, 10_000_000_007),
+        ];
+        for (seen, unix_ms, expected) in cases {
+            assert_eq!(unused_revision(seen, unix_ms), expected, "{seen} at {unix_ms}");
+        }
+    }
+}
