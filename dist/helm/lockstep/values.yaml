@@ -27,7 +27,7 @@ readReplicas:
   service: {type: ClusterIP, annotations: {}}
   # For a recovery with a root password: a replica whose pod you delete becomes a cluster of its own. No pod restarts.
   forceNewCluster: false
-  forceNewClusterBumpAmount: 0 # raises the revision then
+  forceNewClusterBumpAmount: 0 # adds this to the revision then, instead of a safe number
 
 # A parent's default of bitnami/etcd, bitnamilegacy/etcd or milvusdb/etcd gives way to this repository, and so does
 # its tag, if that is latest or 3.x.
@@ -111,7 +111,7 @@ startFromSnapshot:
   enabled: false
   existingClaim: "" # all pods mount it, so on several nodes it must be ReadOnlyMany or ReadWriteMany
   snapshotFilename: "" # in that claim. Without a claim: a path in extraVolumeMounts, which initContainers can fill
-  extraArgs: [] # of `lockstepctl snapshot restore`, such as --bump-revision=1000000000 and --mark-compacted
+  extraArgs: [] # of `lockstepctl snapshot restore`, such as --keep-revision for a drill
 
 # Converts the volumes that Bitnami's chart has left under the same name. It may stay on.
 adoptEtcdData: false
