@@ -4,14 +4,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use lockstep_core::member::boot::WAL_DIR;
+use lockstep_core::member::life_cycle::callers::Caller;
 use lockstep_core::member::life_cycle::evidence::{Boot, Cloned, Cluster, Entry, Evidence, Force, Log, Marker};
+use lockstep_core::member::life_cycle::force::{Bid, Runner, Sighting};
 use lockstep_core::member::life_cycle::table::{Advice, ROWS, Reason, State, decide};
 use lockstep_core::member::life_cycle::{LogEnd, Reply, Start, Step, record_stop};
 use lockstep_core::member::membership::Member;
+use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::membership::history::History;
 use lockstep_core::member::repair::boot_repair::Setup;
 use lockstep_core::member::repair::files::{Damage, Files, Peers};
-use lockstep_core::member::repair::rejoin::{Applicant, Heard};
+use lockstep_core::member::repair::rejoin::Applicant;
 use lockstep_core::member::repair::{Cause, Flags, Part};
 use lockstep_core::ports::disk::Disk;
 use lockstep_core::wal::{self, Wal};
@@ -28,7 +31,7 @@ const EMPTY: Evidence = Evidence {
     has_unused_log: false,
     marker: Marker::None,
     has_helpers: false,
-    cluster: Cluster::NoMajority,
+    cluster: Cluster::Lost,
     entry: Entry::Kept,
     boot: Boot::Untried,
 };
@@ -40,8 +43,9 @@ fn each_evidence(mut check: impl FnMut(Evidence)) {
     let clones = [Cloned::OverMember, Cloned::FromSingle, Cloned::Elsewhere].map(Boot::Cloned);
     let boots = [Boot::Untried, Boot::Blank, Boot::Removed, Boot::Failed, Boot::Sound];
     let boots = [&boots[..], &parts.map(Boot::Damaged), &clones].concat();
-    let majorities = [Cluster::Majority, Cluster::MajorityWithFlag, Cluster::MajorityWithFlagElsewhere];
-    let clusters = [&majorities[..], &[Cluster::Unasked, Cluster::NoMajority, Cluster::Successor]].concat();
+    let refusals = [Cluster::Majority, Cluster::Ahead, Cluster::Rival, Cluster::SpentElsewhere];
+    let clusters = [Cluster::Unasked, Cluster::Unsettled, Cluster::Lost, Cluster::OfCopy, Cluster::Spent];
+    let clusters = [&refusals[..], &clusters].concat();
     for number in 0.. {
         let mut rest: usize = number;
         let mut digit = |values: usize| {
@@ -81,7 +85,7 @@ fn after(it: Evidence, state: State, reason: Reason) -> Evidence {
         State::Repairing => emptied,
         State::Running => it,
         State::Refused(advice) | State::Excluded(advice) => match advice {
-            Advice::RemoveForce => Evidence { force: Force::Off, ..it },
+            Advice::RemoveForce => Evidence { force: Force::Off, cluster: Cluster::Lost, ..it },
             Advice::Replace => emptied,
             Advice::FindLog => Evidence { log: Log::Present, has_unused_log: false, boot: Boot::Untried, ..it },
             Advice::FollowError => Evidence { boot: Boot::Untried, ..it },
@@ -115,9 +119,11 @@ fn each_combination_of_evidence_keeps_the_promises() {
         // No bootstrap beside data. The component `rejoin` judges the data of peers.
         let has_files = it.has_store || it.log == Log::Present;
         assert!(row.state != State::Joining || !has_files || it.boot == Boot::Blank, "{it:?}");
-        let stops_voters = it.is_replica && matches!(it.cluster, Cluster::Majority | Cluster::Successor);
-        assert!(!(starts && it.force == Force::Flag && (stops_voters || it.cluster == Cluster::Unasked)), "{it:?}");
-        assert!(!(starts && it.force == Force::Flag && it.cluster == Cluster::MajorityWithFlagElsewhere), "{it:?}");
+
+        // No force overrules a cluster, and no rival starts.
+        let may_force = matches!(it.cluster, Cluster::Lost | Cluster::OfCopy);
+        assert!(!(starts && it.force == Force::Flag && it.forces()) || may_force, "{it:?}");
+        assert!(!(starts && matches!(it.cluster, Cluster::Rival | Cluster::Unsettled)), "{it:?}");
 
         // Each advice leads to a running member.
         let end = (0..8).fold(it, |it, _| {
@@ -212,44 +218,121 @@ fn an_old_copy_starts_only_if_no_peer_can_have_its_entry() {
     }
 }
 
+/// A started voter, whose URL is its ID.
+fn voter(id: u64) -> Member {
+    Member { id, peer_urls: vec![id.to_string()], client_urls: vec!["c".into()], ..Member::default() }
+}
+
+fn runner(id: u64, members: &[u64]) -> Runner {
+    let members = members.iter().copied().map(voter).collect();
+    Runner { member_id: Some(id), cluster_id: 7, members, history: HISTORY, ..Runner::default() }
+}
+
+/// What member 1 does at this URL, if it always finds the same: it `forces`, `boots`, `asks` on, or the refusal.
+fn survey(files: &Files, force: Force, url: &str, found: &[(&str, Sighting)]) -> String {
+    let mut start = examine(files, force, url);
+    start.note_flags();
+    for _ in 0..100 {
+        let urls = match start.step() {
+            Step::Survey { urls, .. } => urls,
+            Step::Boot { forces } => {
+                start.booted().expect("the markers");
+                return if forces { "forces" } else { "boots" }.to_owned();
+            }
+            _ => return format!("{:?}", start.row().reason),
+        };
+        let sight = |url: &String| found.iter().find(|it| it.0 == url).map_or(Sighting::Nobody, |it| it.1.clone());
+        start.hear_cluster(&Vec::from_iter(urls.iter().map(sight)));
+    }
+    "asks".to_owned()
+}
+
 #[test]
-fn a_force_is_ignored_only_if_it_is_left_over() {
-    let recovered = History { recovery: 1 << 32, ..HISTORY };
-    // The flag in each earlier process; `None` is release 0.5.0. The cluster lists the member at "1". Answers come from
-    // the first peer, and from the member's former URL. `None` is a refusal.
-    for (history, had_flags, url, answers, forces) in [
-        (recovered, &[Some(true)][..], "1", [true, false], Some(false)),
-        // A single member was forced, which begins no history.
-        (HISTORY, &[Some(true)], "1", [true, false], Some(false)),
-        (recovered, &[Some(true)], "1", [false, false], Some(true)),
-        (recovered, &[Some(true)], "a name of 1", [true, false], Some(false)),
-        (recovered, &[Some(true)], "elsewhere", [true, true], Some(true)),
-        (recovered, &[Some(true)], "elsewhere", [false, false], Some(true)),
-        (recovered, &[Some(true)], "elsewhere", [true, false], None),
-        (recovered, &[Some(false)], "elsewhere", [true, false], Some(true)),
-        (recovered, &[Some(false)], "1", [true, false], Some(true)),
-        (recovered, &[Some(true), Some(false)], "1", [true, false], Some(false)),
-        (recovered, &[None], "a name of 1", [true, false], Some(false)),
-        (recovered, &[None, Some(false)], "1", [true, false], Some(false)),
-        (recovered, &[None, Some(false)], "elsewhere", [true, true], Some(true)),
-        (HISTORY, &[None], "1", [true, false], Some(true)),
-        (HISTORY, &[None, Some(false)], "1", [true, false], Some(true)),
+fn a_force_takes_effect_only_if_nothing_speaks_against_it() {
+    use Sighting::{Bids, Runs};
+    const HERE: &str = "a name of 1";
+    let (three, five) = (runner(2, &[1, 2, 3]), runner(2, &[1, 2, 3, 4, 5]));
+    let at_2 = |runner: Runner| vec![("2", Runs(runner))];
+    let ends_at = |index| Runner { log_end: Some(LogEnd { history: HISTORY, term: 1, index }), ..five.clone() };
+    let unstarted = Vec::from_iter((1..=3).map(|id| Member { client_urls: Vec::new(), ..voter(id) }));
+    let empty = Runner { members: unstarted, history: History::default(), ..three.clone() };
+    let replica = Runner { members: vec![voter(1), Member { is_learner: true, ..voter(2) }], ..three.clone() };
+    let forced = Runner { history: History { recovery: 1 << 32, ..HISTORY }, ..runner(2, &[2]) };
+    let bid = Bid { nonce: 5, member_id: 2, cluster_id: 7, history: HISTORY, last: (1, 9), is_spent: false };
+    let with_original = vec![("2", Runs(three.clone())), (HERE, Runs(runner(1, &[1, 2, 3])))];
+    for (is_spent, url, found, expected) in [
+        (false, HERE, vec![], "forces"),
+        (true, HERE, vec![], "boots"),
+        (true, HERE, at_2(three.clone()), "boots"),
+        // The cluster is sound.
+        (false, HERE, at_2(three.clone()), "ForceBesideMajority"),
+        (false, HERE, at_2(Runner { history: History::default(), ..three.clone() }), "ForceBesideMajority"),
+        (false, HERE, at_2(Runner { has_leader: true, ..five.clone() }), "ForceBesideMajority"),
+        (false, HERE, at_2(ends_at(9)), "ForceBehindPeer"),
+        // It is not.
+        (false, HERE, at_2(ends_at(0)), "forces"),
+        (false, HERE, at_2(empty), "forces"),
+        (false, HERE, at_2(Runner { has_leader: true, ..replica }), "forces"),
+        (false, HERE, at_2(Runner { cluster_id: 8, ..three.clone() }), "forces"),
+        (false, HERE, at_2(Runner { history: History { seal: 5, ..HISTORY }, ..three.clone() }), "forces"),
+        // Rivals.
+        (false, HERE, at_2(forced.clone()), "Rival"),
+        (false, HERE, vec![("2", Bids(bid))], "Rival"),
+        (false, HERE, vec![("2", Bids(Bid { member_id: 0, last: (0, 0), ..bid }))], "asks"),
+        (false, HERE, vec![("2", Bids(Bid { is_spent: true, ..bid }))], "forces"),
+        // Copies, unless the cluster calls their URL.
+        (false, "elsewhere", at_2(three.clone()), "forces"),
+        (false, "elsewhere", at_2(forced), "forces"),
+        (true, "elsewhere", vec![], "forces"),
+        (true, "elsewhere", with_original.clone(), "forces"),
+        (true, HERE, with_original.clone(), "forces"),
+        (true, "elsewhere", at_2(three.clone()), "ForceElsewhere"),
+        (false, "1", at_2(three.clone()), "ForceBesideMajority"),
+        (false, "3", with_original, "ForceBesideMajority"),
     ] {
-        let (disk, files) = member();
-        disk.remove("member/peers.json").and_then(|()| files.set_history(history)).expect("the markers");
-        had_flags.iter().for_each(|had_flag| files.set_peers(&peers(*had_flag)).expect("the marker"));
-        let members =
-            Vec::from_iter((1..=3).map(|id| Member { id, peer_urls: vec![id.to_string()], ..Member::default() }));
-        let running = || Heard::Cluster { cluster_id: 7, members: members.clone(), history };
-        let answers_at = |url: &str| url == "2" && answers[0] || url == "a name of 1" && answers[1];
-        let mut start = examine(&files, Force::Flag, url);
-        let Step::Listen(urls) = start.step() else { panic!("{:?}", start.step()) };
-        start.hear_cluster(&Vec::from_iter(
-            urls.iter().map(|url| if answers_at(url) { running() } else { Heard::Silent }),
-        ));
-        let expected = forces.map_or(Reason::ForceElsewhere, |_| Reason::None);
-        let context = format!("{history} {had_flags:?} {url} {answers:?}");
-        assert_eq!(start.row().reason, expected, "{context}");
-        assert!(forces.is_none_or(|forces| start.step() == Step::Boot { forces }), "{context}");
+        let (_disk, files) = member();
+        files.set_peers(&peers(Some(is_spent))).expect("the marker");
+        assert_eq!(survey(&files, Force::Flag, url, &found), expected, "{is_spent} {url} {found:?}");
+    }
+}
+
+#[test]
+fn a_start_without_the_flag_allows_another_force_even_if_the_member_stays_out() {
+    let (_disk, files) = member();
+    files.set_peers(&peers(Some(true))).and_then(|()| files.set_left_out()).expect("the markers");
+    let starts = [Force::Flag, Force::Off, Force::Flag].map(|force| survey(&files, force, "a name of 1", &[]));
+    assert_eq!(starts, ["LeftOut", "LeftOut", "forces"]);
+}
+
+#[test]
+fn a_forced_member_does_not_restart_beside_its_rival_unless_it_is_a_copy() {
+    let history = History { recovery: 1 << 32, ..HISTORY };
+    let rival = [("2", Sighting::Runs(Runner { history, ..runner(2, &[2]) }))];
+    for (url, expected) in [("a name of 1", "Rival"), ("elsewhere", "boots")] {
+        let (_disk, files) = member();
+        files.set_peers(&peers(Some(false))).expect("the marker");
+        assert_eq!(survey(&files, Force::Flag, url, &[]), "forces");
+        files.set_peers(&Peers { peer_urls: Vec::new(), ..peers(Some(false)) }).expect("the marker");
+        assert_eq!(survey(&files, Force::Off, url, &[]), "boots");
+        assert_eq!(survey(&files, Force::Off, url, &rival), expected);
+    }
+}
+
+#[test]
+fn an_empty_member_bootstraps_only_beside_callers_that_its_flags_explain() {
+    // The flags yield the cluster 7.
+    for (named, cluster_id, url, knows_start, is_admitted) in [
+        (1, 7, "4", false, false),
+        (1, 8, "4", false, false),
+        (3, 7, "4", true, false),
+        (3, 7, "2", true, false),
+        (3, 8, "4", false, false),
+        (3, 7, "2", false, true),
+        (3, 7, "4", false, true),
+        (3, 8, "2", true, true),
+    ] {
+        let caller = Caller { cluster_id, peer_urls: vec![url.to_owned()], knows_start };
+        let verdict = caller.admits(Local { member_id: 1, cluster_id: 7 }, &Vec::from_iter((1..=named).map(voter)));
+        assert_eq!(verdict.is_ok(), is_admitted, "{named} {caller:?}");
     }
 }

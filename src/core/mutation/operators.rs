@@ -81,6 +81,46 @@ rows! {
         knobs: [],
     }
 
+    /// Its flags name neither the members that were added later, nor the replicas.
+    EmptyIgnoresCaller "empty-ignores-caller" {
+        about: "without `--auto-rejoin`, an empty member bootstraps although its cluster dials it",
+        source: "Lockstep 0.6.0",
+        checkers: &["operators"],
+        trigger: &["operator"],
+        members: 3,
+        knobs: [],
+    }
+
+    /// The member starts first after a power cut, and lacks what the others have written meanwhile.
+    SpentForceObeyed "spent-force-obeyed" {
+        about: "a left-over `--force-new-cluster` takes effect",
+        source: "Lockstep 0.6.0",
+        checkers: &["operators"],
+        trigger: &["operator"],
+        members: 3,
+        knobs: [],
+    }
+
+    /// The majority stops, and its later writes are lost.
+    ForceOverrulesPeers "force-overrules-peers" {
+        about: "`--force-new-cluster` takes effect beside a sound cluster",
+        source: "Lockstep 0.6.0",
+        checkers: &["operators"],
+        trigger: &["operator"],
+        members: 3,
+        knobs: [],
+    }
+
+    /// They were cut off from each other when they were forced, and neither dials the other.
+    RivalsBothServe "rivals-both-serve" {
+        about: "two forced survivors of one cluster keep serving",
+        source: "Lockstep 0.6.0",
+        checkers: &["operators"],
+        trigger: &["operator"],
+        members: 3,
+        knobs: [],
+    }
+
     /// It helps a stale member to win.
     OldCopyForgotten "old-copy-forgotten" {
         about: "a member that was shown to be an old copy votes after a restart",

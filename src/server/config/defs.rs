@@ -171,7 +171,7 @@ pub const SECTIONS: &[Section] = &[
         flag("rejoin-incarnation", Text, "", Works, "Lockstep only: with --auto-rejoin, a removed member puts its files aside and is added again once this text has changed, such as its pod's UID."),
         flag("replica-peer-urls", Urls, "", Works, "Lockstep only: with --auto-rejoin, an empty member bootstraps no cluster while a replica with data answers at one of these URLs. It waits a minute for a silent one."),
         flag("stop-keeps-quorum", Bool, "false", Works, "Lockstep only: after SIGTERM or SIGINT, the member serves until the others have a quorum without it, or all of them stop. A second signal ends the wait."),
-        flag("bootstrap-beside-archive", Bool, "true", Works, "Lockstep only: if false, an empty cluster starts only if its archive has no data. Members exit otherwise, or with --auto-rejoin wait for a restore."),
+        flag("bootstrap-beside-archive", Bool, "false", Works, "Lockstep only: start an empty cluster although its archive has data, or does not answer. Otherwise members exit, or with --auto-rejoin wait for a restore."),
         flag("max-learners", Int, "1", Works, "Maximum number of learners in the cluster, without its replicas. Set the same value on all members."),
         flag("auto-promote-learners", Bool, "false", Works, "Lockstep only: the leader promotes a running learner once it has 90 % of the leader's log; checked every second."),
         flag("replica", Bool, "false", Works, "Lockstep only: this learner serves all requests, and is never promoted automatically. Add it with `member add --replica`, or by --auto-rejoin. Implies --initial-cluster-state=existing."),
@@ -283,7 +283,7 @@ pub const SECTIONS: &[Section] = &[
         flag("experimental-enable-v2v3", Text, "", Works, "With --enable-v2: keep the keys of the v2 API in the v3 store, under this prefix."),
     ] },
     Section { title: "Unsafe", flags: &[
-        flag("force-new-cluster", Bool, "false", Works, "Start a new single-member cluster from this member's data."),
+        flag("force-new-cluster", Bool, "false", Works, "Start a new single-member cluster from this member's data. It is refused beside a sound cluster, and ignored if it is left over."),
         flag("force-new-cluster-bump-amount", Uint, "0", Works, "With --force-new-cluster: raise the revision by this number, and mark all older ones as compacted."),
         flag("unsafe-no-fsync", Bool, "false", Works, "Never fsync: a crash loses data."),
     ] },

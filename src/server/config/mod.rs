@@ -101,6 +101,8 @@ pub struct Config {
     pub force_new_cluster: bool,
     /// `cluster recover` has set `force_new_cluster`, for this process only.
     pub(crate) is_forced_once: bool,
+    /// `cluster recover` has started this process, whose flags may have a left-over `--force-new-cluster`.
+    pub(crate) is_recovery: bool,
     pub heartbeat_ms: u64,
     pub election_ms: u64,
     pub snapshot_count: u64,
@@ -379,6 +381,7 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
         bump_amount: flags.u64("force-new-cluster-bump-amount"),
         force_new_cluster: flags.bool("force-new-cluster"),
         is_forced_once: false,
+        is_recovery: false,
         heartbeat_ms: flags.u64("heartbeat-interval"),
         election_ms: flags.u64("election-timeout"),
         snapshot_count: flags.u64("snapshot-count"),

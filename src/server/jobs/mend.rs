@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lockstep_core::member::life_cycle::force::spends_flag;
 use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::membership::{Member, Membership};
@@ -102,7 +103,8 @@ pub(crate) async fn keep_notes(node: Arc<Node>, files: Files, has_force_flag: bo
         let membership = memberships.borrow_and_update().clone();
         if membership.member(node.member_id).is_some() {
             let peers = Peers::of(node.member_id, node.cluster_id, &membership);
-            let peers = Peers { has_force_flag: Some(has_force_flag), advertised: advertised.clone(), ..peers };
+            let is_spent = has_force_flag && spends_flag(node.member_id, &membership);
+            let peers = Peers { has_force_flag: Some(is_spent), advertised: advertised.clone(), ..peers };
             let (own, files) = (node.clone(), files.clone());
             let note = move || {
                 // After this look, the disk refuses to write into a volume that was mounted over the directory.

@@ -18,6 +18,7 @@
 //! log_scrub     verifies the log, and releases a damaged segment
 //! upkeep        notices deleted files and a lost quorum, and keeps the times of repairs
 //! mend          fetches unreadable rows from peers
+//! rivals        stops a forced member beside another forced survivor
 //! v2_expiry     removes keys of the v2 API whose TTL is over
 //! first_election  shortens the wait for the first leader
 //! ```
@@ -36,6 +37,7 @@ pub(crate) mod log_scrub;
 pub(crate) mod mend;
 pub(crate) mod quota;
 pub(crate) mod replica;
+pub(crate) mod rivals;
 mod routine;
 pub(crate) mod scrub;
 pub(crate) mod upkeep;

@@ -1,8 +1,9 @@
 //! `POST /lockstep/repair/{rows,store,rejoin}`: a damaged member asks a peer for help. Both ends are here.
 //!
-//! `GET /lockstep/repair/{presence,ticket,end}` is all that a member answers while it waits before its boot.
+//! `GET /lockstep/repair/{presence,ticket,end,bid}` is all that a member answers while it waits before its boot.
 //! Other requests get 503 then. No refusal is a 403, from which an etcd would conclude that it was removed.
 
+mod sight;
 mod ticket;
 
 use std::collections::BTreeSet;
@@ -20,9 +21,11 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use lockstep_core::member::jobs::log_check::{End, Sample};
+use lockstep_core::member::life_cycle::callers::Caller;
+use lockstep_core::member::life_cycle::force::Bid;
 use lockstep_core::member::life_cycle::{LogEnd, Reply};
 use lockstep_core::member::membership::Member;
-use lockstep_core::member::membership::border::Claim;
+use lockstep_core::member::membership::border::{Claim, Known};
 use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::membership::history::History;
 use lockstep_core::member::repair::boot_repair::LISTEN_LIMIT_MS;
@@ -36,6 +39,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+pub(crate) use self::sight::sight;
 pub(crate) use self::ticket::{Tickets, Unproven};
 use super::client::{Link, RequestError, exchange, get, read_body, read_body_up_to};
 use super::conn::PeerUrl;
@@ -47,6 +51,7 @@ use super::{DEFAULT_MAX_MESSAGE_BYTES, READ_TIMEOUT, Shared, Transport, border};
 pub(super) const PREFIX: &str = "/lockstep/repair/";
 const REPORT_PATH: &str = "/lockstep/repair/links";
 const LOG_END_PATH: &str = "/lockstep/repair/end";
+const BID_PATH: &str = "/lockstep/repair/bid";
 const PRESENCE_PATH: &str = "/lockstep/repair/presence";
 /// Release 0.4.0 is recognised by this answer to a ticket.
 const WAITS: &str = "it has no sound data, and waits for other members";
@@ -283,23 +288,33 @@ pub(crate) struct PreBootListener {
     pub presence: Presence,
     /// That of an old copy which compares itself with its peers.
     pub log_end: Option<LogEnd>,
-    /// The cluster IDs and peer URLs of the members that have called.
-    pub callers: BTreeSet<(u64, String)>,
+    /// That of a member which is being forced.
+    pub bid: Option<Bid>,
+    pub callers: BTreeSet<Caller>,
+    /// Each open connection holds a clone.
+    visit: Arc<()>,
     tickets: Arc<Tickets>,
 }
 
 impl PreBootListener {
     pub(crate) fn shared(presence: Presence, tickets: Arc<Tickets>) -> Arc<Mutex<PreBootListener>> {
-        Arc::new(Mutex::new(PreBootListener { presence, log_end: None, callers: BTreeSet::new(), tickets }))
+        let (callers, visit) = Default::default();
+        Arc::new(Mutex::new(PreBootListener { presence, log_end: None, bid: None, callers, visit, tickets }))
+    }
+
+    pub(crate) fn has_visitors(&self) -> bool {
+        Arc::strong_count(&self.visit) > 1
     }
 
     fn note_caller(&mut self, headers: &HeaderMap) {
         let cluster_id = text(headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex).unwrap_or(0);
         let urls = text(headers, &X_PEER_URLS).into_iter().flat_map(|urls| urls.split(','));
-        let room = MOST_CALLERS.saturating_sub(self.callers.len());
-        self.callers.extend(
-            urls.filter(|url| url.parse::<PeerUrl>().is_ok()).take(room).map(|url| (cluster_id, url.to_owned())),
-        );
+        let peer_urls = urls.filter(|url| url.parse::<PeerUrl>().is_ok()).take(MOST_CALLERS).map(str::to_owned);
+        let knows_start = border::claim_in(headers).is_some_and(|claim| claim.peer == Known::Started);
+        let caller = Caller { cluster_id, peer_urls: peer_urls.collect(), knows_start };
+        if !caller.peer_urls.is_empty() && self.callers.len() < MOST_CALLERS {
+            self.callers.insert(caller);
+        }
     }
 }
 
@@ -322,6 +337,7 @@ pub(crate) async fn show_presence(ports: &[&Acceptor], listener: &Arc<Mutex<PreB
 }
 
 async fn tell_visitor(accepted: Accepted, listener: Arc<Mutex<PreBootListener>>) {
+    let _visit = listener.lock().visit.clone();
     let Ok(stream) = accepted.open().await else { return };
     let service = service_fn(move |request: Request<Incoming>| {
         let mut listener = listener.lock();
@@ -331,6 +347,9 @@ async fn tell_visitor(accepted: Accepted, listener: Arc<Mutex<PreBootListener>>)
             PRESENCE_PATH => Answer::ok("application/json", serde_json::to_vec(&listener.presence).expect("numbers")),
             LOG_END_PATH if let Some(log_end) = &listener.log_end => {
                 Answer::ok("application/json", serde_json::to_vec(log_end).expect("numbers"))
+            }
+            BID_PATH if let Some(bid) = &listener.bid => {
+                Answer::ok("application/json", serde_json::to_vec(bid).expect("numbers"))
             }
             _ => Answer::refuse(StatusCode::SERVICE_UNAVAILABLE, WAITS),
         }))

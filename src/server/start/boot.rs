@@ -26,7 +26,7 @@ use crate::config::Config;
 use crate::discovery::{self, Error};
 use crate::jobs::{corruption, versions};
 use crate::node::releases;
-use crate::peer::repair::{known_to, listen_to};
+use crate::peer::repair::{known_to, listen_to, sight};
 use crate::peer::{self, RemoteMember};
 
 /// The memory for recent log entries, from which followers that lag slightly are served. Others are served from the
@@ -42,6 +42,7 @@ pub(super) type Started = (Booted, Vec<RemoteMember>);
 pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Result<Option<Started>, Error> {
     let (config, dialer) = (repairs.config, repairs.dialer);
     let mut start = Start::examine(repairs.setup(&config.initial_cluster), force(config));
+    start.note_flags();
     let mut started = None;
     loop {
         let result = match start.step() {
@@ -53,9 +54,13 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
                 start = change_files(start, Start::tidy).await?;
                 continue;
             }
-            Step::Listen(urls) => {
-                let heard = join_all(urls.chunks(1).map(|url| listen_to(dialer, url))).await;
-                start.hear_cluster(&heard).inspect(|warning| warn!("{warning}"));
+            Step::Survey { urls, pause_ms } => {
+                let survey = async {
+                    tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+                    join_all(urls.iter().map(|url| sight(dialer, url))).await
+                };
+                let sightings = repairs.bidding(start.bid(), survey).await;
+                start.hear_cluster(&sightings).inspect(|warning| warn!("{warning}"));
                 continue;
             }
             Step::Compare { .. } => {
@@ -72,11 +77,16 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
             }
             Step::Join { owner } => join(repairs, disks, owner).await?,
             Step::Boot { forces } => {
-                open(repairs, disks, &boot_config(repairs, forces)).await?.map(|booted| (booted, Vec::new()))
+                let boot_config = boot_config(repairs, forces);
+                let opened = repairs.bidding(start.bid(), open(repairs, disks, &boot_config)).await?;
+                opened.map(|booted| (booted, Vec::new()))
             }
             Step::Run { doubt } => {
                 let advice = "to join the first, move this data directory aside, and use `lockstepctl member add`";
                 doubt.inspect(|reason| warn!(%reason, advice, "this member serves as a second cluster"));
+                if let Some(started) = &mut started {
+                    repairs.bidding(start.bid(), check_peers(config, dialer, started)).await?;
+                }
                 return Ok(started);
             }
             Step::Refuse(why) => return Err(why.into()),
@@ -95,7 +105,7 @@ pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Res
 
 fn force(config: &Config) -> Force {
     match config.force_new_cluster {
-        _ if config.is_forced_once => Force::Ordered,
+        _ if config.is_recovery => Force::Ordered,
         true => Force::Flag,
         false => Force::Off,
     }
@@ -219,7 +229,7 @@ async fn identify_cluster(
         return enter(repairs, Local { member_id, cluster_id }, members.into_iter().map(remote), boot_config).await;
     }
     if !config.joins {
-        identify_initial_members(config, dialer, boot_config).await?;
+        identify_initial_members(repairs, config, boot_config).await?;
         let others = boot_config.initial_members.iter().filter(|member| member.id != boot_config.member_id);
         let others = Vec::from_iter(others.cloned().map(remote));
         boot_config.joins = is_restored(dialer, boot_config.cluster_id, &others).await;
@@ -289,8 +299,8 @@ fn local(boot_config: &boot::Config) -> Local {
 
 /// Determines the initial members from the flags.
 async fn identify_initial_members(
+    repairs: &Repairs<'_>,
     config: &Config,
-    dialer: &Dialer,
     boot_config: &mut boot::Config,
 ) -> Result<(), String> {
     let asked = config.clone();
@@ -307,15 +317,13 @@ async fn identify_initial_members(
     // Asks the peers that already run whether they know this member as started. Perhaps none of them runs yet. So
     // the guard asks again later, and holds raft messages back until then.
     let foreign = ForeignCluster::Tolerate { token: &config.initial_cluster_token };
-    ask_peers(&peer::with_default_limit(dialer), local(boot_config), &boot_config.initial_members, foreign).await
+    let (dialer, local, members) =
+        (peer::with_default_limit(repairs.dialer), local(boot_config), &boot_config.initial_members);
+    repairs.hear_callers(local, members, ask_peers(&dialer, local, members, foreign)).await
 }
 
 /// Compares a booted member with its peers, before it takes part in the cluster.
-pub(super) async fn check_peers(
-    config: &Config,
-    dialer: &Dialer,
-    (booted, remotes): &mut Started,
-) -> Result<(), String> {
+async fn check_peers(config: &Config, dialer: &Dialer, (booted, remotes): &mut Started) -> Result<(), String> {
     let peers = peer::Peers {
         dialer: &if remotes.is_empty() { peer::with_default_limit(dialer) } else { dialer.clone() },
         cluster_id: booted.cluster_id,

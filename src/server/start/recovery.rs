@@ -38,7 +38,7 @@ pub(super) fn start_again(recovers: bool) -> std::io::Error {
 
 pub(super) fn continue_in(config: &mut Config) {
     if std::env::var(VARIABLE).is_ok_and(|value| value.starts_with(&order())) {
-        config.is_forced_once = !config.force_new_cluster;
+        (config.is_recovery, config.is_forced_once) = (true, !config.force_new_cluster);
         config.force_new_cluster = true;
     }
 }

@@ -3,9 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join};
 use lockstep_core::member::archive::catalog;
+use lockstep_core::member::life_cycle::callers::{HANDSHAKE_MS, LISTEN_MS};
+use lockstep_core::member::life_cycle::force::Bid;
 use lockstep_core::member::life_cycle::{LogEnd, Start, Step};
+use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::repair::boot_repair::{Action, BootRepair, Delay, Input, Outcome, Setup, Symptom, Waiting};
@@ -33,6 +36,7 @@ use crate::telemetry::repairs::Repair;
 
 const ARCHIVE_PAUSE: Duration = Duration::from_secs(2);
 const COMPARE_PAUSE: Duration = Duration::from_millis(250);
+const VISITOR_PAUSE: Duration = Duration::from_millis(10);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Repairs<'a> {
@@ -100,6 +104,41 @@ impl Repairs<'_> {
         Ok(())
     }
 
+    /// Tells the bid of a member that is being forced, while it does this work.
+    pub(super) async fn bidding<T>(&self, bid: Option<Bid>, work: impl Future<Output = T>) -> T {
+        let Some(Bid { nonce, .. }) = bid else { return work.await };
+        let listener = PreBootListener::shared(Presence { nonce, founds: None, has_data: true }, self.tickets.clone());
+        listener.lock().bid = bid;
+        self.present(&listener, work).await
+    }
+
+    /// Listens for callers while an empty member is `asking` the other `initial` members. The error says why it must
+    /// not start as one of them.
+    pub(super) async fn hear_callers(
+        &self,
+        local: Local,
+        initial: &[Member],
+        asking: impl Future<Output = Result<(), String>>,
+    ) -> Result<(), String> {
+        // The first has listened already. Data that need not survive a crash is that of a test, which starts often.
+        if self.config.auto_rejoin || self.config.unsafe_no_fsync {
+            return asking.await;
+        }
+        let presence = Presence { nonce: random_seed(), founds: Some(local.cluster_id), has_data: false };
+        let listener = PreBootListener::shared(presence, self.tickets.clone());
+        let listening = async {
+            tokio::time::sleep(Duration::from_millis(LISTEN_MS)).await;
+            let limit = Instant::now() + Duration::from_millis(HANDSHAKE_MS);
+            while listener.lock().has_visitors() && Instant::now() < limit {
+                tokio::time::sleep(VISITOR_PAUSE).await;
+            }
+            Ok(())
+        };
+        self.present(&listener, try_join(asking, listening)).await?;
+        let callers = std::mem::take(&mut listener.lock().callers);
+        callers.iter().try_for_each(|caller| caller.admits(local, initial)).map_err(with_doctor)
+    }
+
     async fn log_end(&self) -> Result<Option<LogEnd>, String> {
         let files = self.files.clone();
         tokio::task::spawn_blocking(move || LogEnd::of_files(&files)).await.map_err(|error| error.to_string())
@@ -142,7 +181,9 @@ impl Repairs<'_> {
                 let urls = &self.config.replica_peer_urls;
                 repair.hear_replicas(urls, &join_all(urls.chunks(1).map(|url| listen_to(self.dialer, url))).await);
             }
-            listener.lock().callers.iter().for_each(|(cluster_id, url)| repair.called_by(*cluster_id, url));
+            for caller in &listener.lock().callers {
+                caller.peer_urls.iter().for_each(|url| repair.called_by(caller.cluster_id, url));
+            }
             let now = clock::Instant(began.elapsed().as_millis() as u64);
             let stepped = tokio::task::spawn_blocking(move || (repair.step(now, input), repair)).await;
             let action;
@@ -194,7 +235,7 @@ impl Repairs<'_> {
         }
     }
 
-    /// `--bootstrap-beside-archive=false`: the error says why no empty cluster may start.
+    /// The error says why no empty cluster may start beside the archive.
     pub(super) async fn check_archive(&self) -> Result<(), String> {
         let Some(setup) = self.config.archive.clone().filter(|_| !self.config.bootstrap_beside_archive) else {
             return Ok(());
@@ -202,11 +243,16 @@ impl Repairs<'_> {
         let check = move || match catalog::timelines(&setup.open()?) {
             Ok(timelines) if timelines.is_empty() => Ok(()),
             Ok(_) => Err(format!(
-                "the archive {} has a cluster's data: restore it (Helm: startFromArchive.enabled=true), or begin anew \
-                 with another --archive-url",
+                "the archive {} has a cluster's data: restore it with `lockstepctl archive restore` (Helm: \
+                 startFromArchive.enabled=true), or begin anew with another --archive-url, or with \
+                 --bootstrap-beside-archive",
                 setup.place
             )),
-            Err(error) => Err(format!("cannot tell whether the archive {} has a cluster's data: {error}", setup.place)),
+            Err(error) => Err(format!(
+                "cannot tell whether the archive {} has a cluster's data: {error}; to start an empty cluster anyway, \
+                 set --bootstrap-beside-archive",
+                setup.place
+            )),
         };
         tokio::task::spawn_blocking(check).await.map_err(|error| error.to_string())?
     }

@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use super::adopt::{self, Adoption};
 use super::advice::Advice;
-use super::boot::{Started, boot_member, check_peers};
+use super::boot::{Started, boot_member};
 use super::certificates::Certificates;
 use super::clients::divert_before_boot;
 use super::context::Context;
@@ -181,12 +181,11 @@ async fn boot(
     requests: &mut StopRequests,
 ) -> Result<Result<Started, Stopped>, Error> {
     let booting = async {
-        let Some(mut started) = boot_member(repairs, disks).await? else {
+        let Some(started) = boot_member(repairs, disks).await? else {
             repairs.systemd.status(LEFT_OUT);
             log_left_out();
             return Ok(Err(Stopped::Removed));
         };
-        check_peers(repairs.config, repairs.dialer, &mut started).await?;
         Ok::<_, Error>(Ok(started))
     };
     let advice = Advice::new(repairs.config);

@@ -48,7 +48,7 @@ use crate::jobs::archive::{self, Archiving};
 use crate::jobs::backups::Backups;
 use crate::jobs::{
     alarms, cluster_version, compactor, corruption, data_check, defrag, first_election, log_scrub, mend, quota,
-    replica, scrub, upkeep, v2_expiry, versions,
+    replica, rivals, scrub, upkeep, v2_expiry, versions,
 };
 use crate::node::cluster_state::ClusterState;
 use crate::node::leases::Leases;
@@ -297,8 +297,8 @@ impl Running {
             tokio::spawn(mend::run(node.clone(), self.transport.clone(), self.files.clone(), self.restart.clone()));
         }
         let advertised = strings(&config.initial_advertise_peer_urls);
-        let was_forced = config.force_new_cluster || config.is_forced_once;
-        tokio::spawn(mend::keep_notes(node.clone(), self.files.clone(), was_forced, advertised));
+        tokio::spawn(mend::keep_notes(node.clone(), self.files.clone(), self.settings.force_new_cluster, advertised));
+        tokio::spawn(rivals::watch(node.clone(), self.files.clone()));
         tokio::spawn(v2_expiry::run(node.clone()));
         tokio::spawn(releases::look_after(node.clone()));
         let ticks = (config.election_ms / config.heartbeat_ms, config.initial_election_tick_advance);

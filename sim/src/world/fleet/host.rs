@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use lockstep_core::member::boot::WAL_DIR;
 use lockstep_core::member::life_cycle::Start;
+use lockstep_core::member::life_cycle::callers::Caller;
 use lockstep_core::member::membership::border::{Border, Claim};
 use lockstep_core::member::membership::guard::{Guard, Local};
 use lockstep_core::member::membership::history::History;
@@ -47,6 +48,8 @@ pub(super) struct Host {
     pub is_enabled: bool,
     pub is_isolated: bool,
     pub process: Process,
+    /// Who has dialled an empty member that listens before it bootstraps. Its `process` is down meanwhile.
+    pub callers: Option<Vec<Caller>>,
     /// The time of the next start, step of a patient, or tick.
     pub due: Instant,
     /// The last boot, or change of its links.
@@ -120,6 +123,7 @@ impl Host {
             is_enabled: at <= members,
             is_isolated: false,
             process: Process::Down,
+            callers: None,
             due: Instant(0),
             steady_since: Instant(0),
             client: Client::default(),

@@ -13,7 +13,8 @@
 //! * A restored or forced history writes above all earlier revisions, and cancels a watch that has seen what it lacks.
 //! * A lease lasts for its TTL, and then ends, also in a new history.
 //! * No empty member starts a cluster beside data that it could know of, or joins by mistake.
-//! * Neither a clone beside its original starts, nor a cluster by a stale force flag beside a majority.
+//! * Neither a clone beside its original starts, nor a cluster by a force that is left over or beside a majority.
+//! * Of two members that were forced out of one history, are still alone, and reach each other, only one goes on.
 //! * A known old copy does not vote, unless others are old copies, too.
 //! * A rejoining voter is not ready as a learner, and its old files leave it space. A replica is not promoted.
 //! * 20 s after the last act, each sound majority of one history serves writes, reads and watches, and so do its
@@ -67,8 +68,10 @@ pub(super) struct Truth {
     pub writes: Writes,
     /// The other machines in its last list of members.
     pub peers: Vec<u64>,
-    /// Its member has last run with `--force-new-cluster`.
-    pub had_force_flag: bool,
+    /// Its member has run with `--force-new-cluster` beside another voter, and has not been started without it since.
+    pub has_spent_force: bool,
+    /// The machines that its last force has removed.
+    pub left: Vec<u64>,
     /// With either of these it may not boot.
     pub lacks_log: bool,
     pub lacks_store: bool,
@@ -102,7 +105,7 @@ pub(super) struct Lineage {
     /// The lineage that it descends from by force, or else its own index.
     root: usize,
     /// The history that it was forced out of.
-    former: Past,
+    pub former: Past,
     /// If it was restored or forced: the highest revision that any client had seen before. Otherwise 0.
     pub floor: i64,
     /// The key that clients have seen change at each revision.
@@ -189,6 +192,9 @@ impl Ledger {
         }
         if !is_forced || truth.past == Past::Empty {
             return;
+        }
+        if !truth.peers.is_empty() {
+            truth.left = truth.peers.clone();
         }
         let (beginning, index) = (self.beginning(&truth.past).clone(), self.lineages.len());
         let root = self.lineage(&truth.past).map_or(index, |former| former.root);
@@ -336,6 +342,15 @@ impl Ledger {
         sometimes!(truth.is_left_out, "judged: fleet's former member stops");
         if !self.is_left_out(&truth.past, by) && truth.past != Past::Empty && !self.is_kin(truth, by) {
             self.object("another history removes a member", "stops on the word of a member of another history");
+        }
+    }
+
+    /// The member stops for another one, because both were forced.
+    pub(super) fn yields(&mut self, truth: &mut Truth, rival: &Past) {
+        sometimes!("judged: fleet's rivals meet");
+        truth.is_left_out = true;
+        if !self.is_left_out(&truth.past, rival) {
+            self.object("another history removes a member", "yields to a cluster that is no rival");
         }
     }
 

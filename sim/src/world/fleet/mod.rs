@@ -8,6 +8,7 @@
 //! acts     carries out what the operator does
 //! host     a machine, its volume and its process
 //! start    a process until its boot
+//! force    a forced member and its peers
 //! running  a process after its boot
 //! jobs     a member compares itself with its leader
 //! clients  writes, reads, a watch and leases at each machine
@@ -27,6 +28,7 @@ mod acts;
 mod answers;
 mod changes;
 mod clients;
+mod force;
 mod host;
 mod jobs;
 mod ledger;

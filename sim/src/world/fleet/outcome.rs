@@ -9,7 +9,7 @@ use lockstep_core::sometimes;
 
 use super::Fleet;
 use super::answers::{Lease, TTL_MS};
-use super::host::{Host, Running, home};
+use super::host::{Host, home};
 use super::ledger::{Ledger, Past, Truth, Writes, writes_in};
 use crate::world::site::Failure;
 
@@ -53,32 +53,16 @@ impl Fleet {
         !self.hosts[&at].volume.truth.writes.is_empty()
     }
 
-    /// A machine whose data must keep the empty machine `at` from bootstrapping. Without `--auto-rejoin` that is one
-    /// which the flags name and which answers. With it, either is enough. Unmounted volumes are invisible.
+    /// A machine whose data must keep the empty machine `at` from bootstrapping. That is one which calls it, and
+    /// with `--auto-rejoin` also one which the flags name. Unmounted volumes are invisible.
     pub(super) fn witness(&self, at: u64) -> Option<u64> {
         let is_steady = |at: u64| self.now.saturating_since(self.hosts[&at].steady_since) > 2 * self.knobs.heartbeat_ms;
         self.hosts.keys().copied().filter(|other| *other != at && self.has_data(*other)).find(|other| {
             let lists = self.reach(at, *other).is_some_and(|it| it.membership().members().any(|own| home(own) == at));
             let (is_named, calls) =
                 (self.hosts[&at].named.contains(other), lists && is_steady(at) && is_steady(*other));
-            if self.flags().auto_rejoin { is_named || calls } else { is_named && calls }
+            calls || is_named && self.flags().auto_rejoin
         })
-    }
-
-    /// Whether `--force-new-cluster` must have no effect at this start: the member is a replica, or has last run with
-    /// the flag, and the peers that it knows make a majority of the voters with it.
-    pub(super) fn is_force_stale(&self, at: u64) -> bool {
-        let Host { volume, is_replica, forces, order, .. } = &self.hosts[&at];
-        let truth = &volume.truth;
-        let peer = |other: u64| {
-            let is_known = truth.peers.contains(&other) && self.hosts[&other].volume.truth.past == truth.past;
-            self.reach(at, other).filter(|it| is_known && it.publications.is_none())
-        };
-        let runs = |it: &&Member| it.id == truth.member_id || peer(home(it)).is_some();
-        let has_majority =
-            |it: &Running| 2 * it.membership().voters().filter(runs).count() > it.membership().voters().count();
-        let is_guarded = *forces && order.is_none() && (*is_replica || truth.had_force_flag);
-        is_guarded && !truth.is_rolled_back && truth.peers.iter().copied().filter_map(peer).any(has_majority)
     }
 
     /// Once the members have compared their data, agree, and have all served, their history is judged in full again.
@@ -208,6 +192,9 @@ impl Fleet {
         let is_steady = self.now.saturating_since(*steady_since) > self.timeouts_ms(2);
         if is_steady && running.membership().members().map(home).any(dismisses) {
             return Some("a former member runs beside the recovered cluster");
+        }
+        if self.serves_beside_rival(at) {
+            return Some("two forced survivors serve");
         }
         let (view, leader) = (running.view(), self.leader_of(at).filter(|_| self.serves(at))?);
         // A replica compares itself after two reads.

@@ -3,6 +3,7 @@
 //! Claims are compared when a stream is dialled, when a history changes, and for each message that has no stream.
 //! Requests take no time.
 
+use lockstep_core::member::life_cycle::callers::Caller;
 use lockstep_core::member::life_cycle::record_stop;
 use lockstep_core::member::membership::border::Known;
 use lockstep_core::member::membership::guard::{self, Answer, Effect};
@@ -47,11 +48,16 @@ impl Fleet {
     }
 
     /// A process that has not booted notes who calls it.
-    pub(super) fn knock(&mut self, from: u64, cluster_id: u64, to: u64) {
-        if self.are_linked(from, to)
-            && let Process::Waiting(waiting) = &mut self.host(to).process
-        {
+    pub(super) fn knock(&mut self, from: u64, cluster_id: u64, knows_start: bool, to: u64) {
+        if !self.are_linked(from, to) {
+            return;
+        }
+        let host = self.host(to);
+        if let Process::Waiting(waiting) = &mut host.process {
             waiting.patient.called_by(cluster_id, &peer_url(from));
+        }
+        if let Some(callers) = &mut host.callers {
+            callers.push(Caller { cluster_id, peer_urls: vec![peer_url(from)], knows_start });
         }
     }
 
@@ -151,7 +157,7 @@ impl Fleet {
     /// A request for the member `id`. `None` unless both ends accept each other.
     pub(super) fn call(&mut self, from: u64, to: u64, id: u64) -> Option<()> {
         let (local, shown) = self.running(from).map(|caller| (caller.local, caller.claim(id)))?;
-        self.knock(from, local.cluster_id, to);
+        self.knock(from, local.cluster_id, shown.peer == Known::Started, to);
         let called = self.reach(from, to).filter(|called| called.local.cluster_id == local.cluster_id)?;
         let theirs = called.claim(local.member_id);
         let is_refused = theirs.is_stranger_to(&shown);

@@ -47,7 +47,7 @@ const PLOTS: &[&str] = &[
     "0 isolate A; 2000 force A; 0 stop B,C; 2000 unforce|- A; 0 connect A; 0 unmount|wipe b; 0 add|start b; \
      5000 mount b; 0..3000 start B,C",
     "0 isolate A; 2000 stop B,C; 0 force A; 0 connect A; 2000 unforce A; 0 unmount B,C; 0 start B,C; 9000 mount b",
-    "0 force A; 2000 wipe b; 0 add b; 5000 crash|unmount A; 5000 unforce A; 0 mount A",
+    "0 stop|stop|- B,C; 0 force A; 1500 start B,C; 500 wipe b; 0 add b; 5000 crash|unmount A; 5000 unforce A; 0 mount A",
     // Replacements and removals that may be unable to finish.
     "3000 standby N; 2000 unmount|damage-log A; 3000 mount A",
     "0 shrink-disk A; 0 damage-log A",
@@ -73,7 +73,12 @@ const PLOTS: &[&str] = &[
     "2500 replica R; 2000 image A,B,C; 0 crash|crash|- A,B,C; 4000 isolate|stop R; 0 roll-back A,B,C; \
      3000..12000 start R; 0 connect R",
     // The force flag is left over in a cluster that has grown again.
-    "0 force A; 2000 wipe B,C; 0 add b; 7000 add c; 3000 crash A; 3000..6000 crash|- A|A,B,C",
+    "0 stop B,C; 0 force A; 2000 wipe B,C; 0 add b; 7000 add c; 3000 crash A; 3000..6000 crash|- A|A,B,C",
+    // Two survivors are forced: in turn, or while they cannot meet.
+    "0 stop B,C; 0 force A; 2000 isolate|stop|- A; 0 force b; 0 start b; 2000 unforce|- A,b; 0..3000 connect A; \
+     0 start A",
+    // A member that lags is forced beside the others, which may fail later.
+    "0 stop A; 2000 force A; 0 stop|-|- C; 0 start A; 3000 unforce|stop|- A|B,C",
     // A restore leaves out a voter or a replica, which then needs a repair.
     "0 save A; 500 restore A,B from A; 3000 damage-log|damage-log|damage-store C",
     "2500 replica R; 2000 save A; 500 restore A,B,C from A; 0..4000 damage-log|damage-store|- R; 7000 wipe R; \
@@ -90,7 +95,7 @@ const STRAYS: &[&str] = &[
     "0 unmount X; 1000..5000 mount X",
     "0 image X; 100..8000 roll-back X",
     "0 restore X from A",
-    "0 force X; 1500 unforce X",
+    "0 isolate|- X; 0 force X; 1500 unforce X; 0 connect X",
 ];
 
 /// Draws the acts, and makes the run last until they have had their effect.

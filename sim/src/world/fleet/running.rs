@@ -2,6 +2,7 @@
 //!
 //! Functions that return `Option<()>` stop early when the process is not running.
 
+use lockstep_core::member::life_cycle::force::spends_flag;
 use lockstep_core::member::life_cycle::record_stop;
 use lockstep_core::member::membership::{Membership, guard};
 use lockstep_core::member::raft::{Input, Role};
@@ -49,6 +50,7 @@ impl Fleet {
             self.tell_guard(at, guard::Input::Wake);
         }
         self.dial_peers(at);
+        self.watch_rivals(at);
         self.skip_revisions(at);
         if self.running(at)?.ticks % REQUEST_TICKS == 1 {
             self.request(at);
@@ -118,6 +120,7 @@ impl Fleet {
 
     pub(super) fn kill(&mut self, at: u64) {
         self.hang_up(at);
+        self.host(at).callers = None;
         if let Process::Running(mut running) = std::mem::replace(&mut self.host(at).process, Process::Down) {
             running.member.kill();
         }
@@ -247,9 +250,11 @@ impl Fleet {
         membership.member(local.member_id)?;
         let truth = &mut self.host(at).volume.truth;
         truth.peers = membership.members().map(home).filter(|other| *other != at).collect();
-        truth.had_force_flag = has_force_flag;
+        truth.has_spent_force =
+            has_force_flag && membership.voters().any(|it| home(it) != at && !it.client_urls.is_empty());
         files.set_history(history).ok()?;
         let peers = Peers::of(local.member_id, local.cluster_id, membership);
-        files.set_peers(&Peers { has_force_flag: Some(has_force_flag), advertised: vec![peer_url(at)], ..peers }).ok()
+        let has_force_flag = Some(has_force_flag && spends_flag(local.member_id, membership));
+        files.set_peers(&Peers { has_force_flag, advertised: vec![peer_url(at)], ..peers }).ok()
     }
 }

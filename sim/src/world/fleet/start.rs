@@ -3,6 +3,7 @@
 use std::io::Cursor;
 use std::sync::Arc;
 
+use lockstep_core::member::life_cycle::callers::LISTEN_MS;
 use lockstep_core::member::life_cycle::evidence::{self, Force};
 use lockstep_core::member::life_cycle::{LogEnd, Reply, Start, Step};
 use lockstep_core::member::membership::Member;
@@ -75,7 +76,7 @@ impl Fleet {
                 let taken_bytes = volume.disk.used() + self.knobs.segment_bytes;
                 let free_bytes = volume.capacity_bytes.map(|bytes| bytes.saturating_sub(taken_bytes));
                 self.answer_patient(at, at, Input::Declined(later("it does not answer, or is busy")));
-                self.knock(at, 0, machine_at(&url));
+                self.knock(at, 0, false, machine_at(&url));
                 if self.hear_applicant(machine_at(&url), at, Applicant { free_bytes, ..applicant }).is_some() {
                     self.host(at).due = self.after(Help::Rejoin.limit_ms());
                 }
@@ -98,8 +99,11 @@ impl Fleet {
     }
 
     fn try_start(&mut self, at: u64) -> Result<(), String> {
-        sometimes!(self.is_force_stale(at), "judged: fleet's force flag is stale");
+        self.objection_to_force(at);
         let start = self.examine(at);
+        start.note_flags();
+        let host = self.host(at);
+        host.volume.truth.has_spent_force &= host.forces || host.order.is_some();
         self.follow(at, start)
     }
 
@@ -111,14 +115,10 @@ impl Fleet {
             _ => Force::Off,
         };
         let mut start = Start::examine(self.repair_setup(at, 0), force);
-        if let Step::Listen(urls) = start.step() {
+        if let Step::Survey { urls, .. } = start.step() {
             self.survey(at, &mut start, &urls);
         }
         start
-    }
-
-    fn survey(&self, at: u64, start: &mut Start, urls: &[String]) {
-        start.hear_cluster(&Vec::from_iter(urls.iter().map(|url| self.listen(at, machine_at(url)))));
     }
 
     fn follow(&mut self, at: u64, mut start: Start) -> Result<(), String> {
@@ -131,7 +131,7 @@ impl Fleet {
                     }
                     start.tidy().map_err(|error| error.to_string())?;
                 }
-                Step::Listen(urls) => self.survey(at, &mut start, &urls),
+                Step::Survey { urls, .. } => self.survey(at, &mut start, &urls),
                 // The supervisor's restarts stand for the pauses.
                 Step::Compare { wait: Some(why), .. } | Step::Refuse(why) => return Err(why),
                 Step::Compare { urls, .. } => {
@@ -151,7 +151,7 @@ impl Fleet {
         }
     }
 
-    fn log_end(&self, from: u64, to: u64) -> Reply {
+    pub(super) fn log_end(&self, from: u64, to: u64) -> Reply {
         let host = &self.hosts[&to];
         match &host.process {
             _ if !self.are_linked(from, to) => Reply::Silent,
@@ -180,6 +180,14 @@ impl Fleet {
             self.wait(at, patient, start);
             return Ok(());
         }
+        // Without any data in the fleet, listening would only shift the start of each run.
+        if !host.joins && host.callers.is_none() && self.hosts.keys().any(|other| self.has_data(*other)) {
+            // Members dial once a tick here, and not ten times a second.
+            let due = self.after(LISTEN_MS.max(2 * self.knobs.heartbeat_ms));
+            let host = self.host(at);
+            (host.callers, host.due) = (Some(Vec::new()), due);
+            return Ok(());
+        }
         if !host.joins {
             return self.bootstrap(at);
         }
@@ -194,6 +202,7 @@ impl Fleet {
     fn bootstrap(&mut self, at: u64) -> Result<(), String> {
         let (local, members) = initial(at, &self.hosts[&at].named);
         self.ask_peers(at, local, &members, ForeignCluster::Tolerate { token: TOKEN })?;
+        self.host(at).callers.take().iter().flatten().try_for_each(|caller| caller.admits(local, &members))?;
         let joins = members.iter().any(|peer| rejoin::awaits_quorum(local.cluster_id, &self.listen(at, home(peer))));
         self.host(at).volume.truth.witness = self.witness(at);
         self.join(at, if joins { Entry::Joins(local, members) } else { Entry::Initial(local, members) })
@@ -275,8 +284,8 @@ impl Fleet {
         if self.hosts[&at].volume.truth.original.is_some() {
             return self.stop_clone(at, member, start);
         }
-        if forces && self.is_force_stale(at) {
-            self.judge(at, |ledger, _| ledger.object("a stale flag splits a cluster", "is forced beside a majority"));
+        if let Some(place) = self.objection_to_force(at).filter(|_| forces) {
+            self.judge(at, |ledger, _| ledger.object(place, "is forced into a cluster of its own"));
         }
         let status = member.status().expect("it has booted");
         let has_force_flag = self.hosts[&at].forces;
@@ -345,7 +354,7 @@ impl Fleet {
     }
 
     fn give_store(&mut self, by: u64, to: u64, local: Local, question: &store::Question) -> Result<Input, Declined> {
-        self.knock(to, local.cluster_id, by);
+        self.knock(to, local.cluster_id, false, by);
         let peer = self.reach(to, by).ok_or_else(|| later("it does not answer"))?;
         let from = (local.cluster_id == peer.local.cluster_id).then_some(local.member_id);
         if from.is_some_and(|id| peer.claim(id).is_stranger_to(&Claim::of_files(&self.hosts[&to].files()))) {

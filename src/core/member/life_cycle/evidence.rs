@@ -52,19 +52,27 @@ pub enum Marker {
     PuttingAside,
 }
 
-/// For `--force-new-cluster`: what runs at the URLs of the member's peers.
+/// For `--force-new-cluster`, and for a forced member that is still alone: what runs at the URLs of its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cluster {
     Unasked,
-    NoMajority,
-    /// With this member, a majority of its voters runs.
+    /// A peer remembers a leader, or a rival with a lower bid is starting.
+    Unsettled,
+    /// Nothing speaks against a force.
+    Lost,
+    /// These files are a copy, at other URLs than the cluster calls.
+    OfCopy,
+    /// With this member, a majority of its voters runs, or one of them has a leader.
     Majority,
-    /// Likewise, and the member has run with the flag before, at the same URLs.
-    MajorityWithFlag,
-    /// Likewise, but at other URLs, where nothing runs now. The member has moved, or is a copy of a stopped one.
-    MajorityWithFlagElsewhere,
-    /// A member that was forced out of this history.
-    Successor,
+    /// A peer has a longer log.
+    Ahead,
+    /// Another survivor was forced, or is about to be.
+    Rival,
+    /// The last process has run with the flag in a cluster of several, at the same URLs.
+    Spent,
+    /// Likewise, but at other URLs, where nothing runs now, and a majority runs. The member has moved, or is a copy of a
+    /// stopped one.
+    SpentElsewhere,
 }
 
 /// For an old copy: what has become of the entry that it had acknowledged, and lacks.
@@ -106,7 +114,7 @@ pub enum Cloned {
 impl Evidence {
     /// Whether a boot makes the member a cluster of its own. That overrules all markers.
     pub fn forces(&self) -> bool {
-        self.force == Force::Ordered || self.force == Force::Flag && self.cluster != Cluster::MajorityWithFlag
+        self.force == Force::Ordered || self.force == Force::Flag && self.cluster != Cluster::Spent
     }
 
     pub(super) fn obeys(&self, marker: Marker) -> bool {

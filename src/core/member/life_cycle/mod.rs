@@ -6,6 +6,8 @@
 //! table     the state that follows from the evidence; `docs/reference/states.md` is generated from it
 //! start     collects the evidence, and tells the host each next step
 //! peers     what the answers of peers prove
+//! force     whether `--force-new-cluster` may take effect
+//! callers   whether an empty member may bootstrap, by who dials it
 //! ending    what a running member leaves for its next process
 //! copies    which of several copies has the newest data
 //! ```
@@ -14,9 +16,11 @@
 //!
 //! [`BootRepair`]: super::repair::boot_repair::BootRepair
 
+pub mod callers;
 mod copies;
 mod ending;
 pub mod evidence;
+pub mod force;
 mod peers;
 mod start;
 pub mod table;

@@ -1,12 +1,10 @@
-//! What the answers of a member's peers prove about its flags and its markers.
+//! What the answers of a member's peers prove about its markers.
 
 use serde::{Deserialize, Serialize};
 
-use super::evidence::{Cluster, Entry};
-use crate::member::membership::Member;
+use super::evidence::Entry;
 use crate::member::membership::history::History;
-use crate::member::repair::files::{Files, Peers};
-use crate::member::repair::rejoin::Heard;
+use crate::member::repair::files::Files;
 
 /// How far the log of a member goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,34 +48,5 @@ pub(super) fn find_entry(own: LogEnd, (term, index): (u64, u64), replies: &[Repl
         true => Entry::Kept,
         false if replies.contains(&Reply::Silent) => Entry::Unknown,
         false => Entry::Gone,
-    }
-}
-
-/// `heard` has the answers at the noted URLs of the peers, and then at the member's former ones. `advertised` are the
-/// peer URLs in this member's flags.
-pub(super) fn find_cluster(own: History, noted: &Peers, advertised: &[String], heard: &[Heard]) -> Cluster {
-    let running = Vec::from_iter(noted.peer_urls.iter().zip(heard).filter_map(|(url, heard)| match heard {
-        Heard::Cluster { members, history, .. } if *history == own => Some((url, members)),
-        _ => None,
-    }));
-    let runs = |it: &&Member| it.id == noted.member_id || running.iter().any(|(url, _)| it.peer_urls.contains(url));
-    let has_majority = running.iter().any(|(_, members)| {
-        let voters = || members.iter().filter(|member| !member.is_learner);
-        2 * voters().filter(runs).count() > voters().count()
-    });
-    // The member list may spell the member's URLs differently from its flags. Release 0.5.0 has not noted the flags.
-    let is_here = |urls: &[String]| urls.iter().any(|url| advertised.contains(url));
-    let mut listed = running.iter().flat_map(|(_, members)| *members).filter(|member| member.id == noted.member_id);
-    let has_other_flags = noted.has_force_flag.is_some() && !is_here(&noted.advertised);
-    let is_elsewhere = has_other_flags && listed.clone().next().is_some() && !listed.any(|it| is_here(&it.peer_urls));
-    // A copy, as for staging, must not join the cluster of its original.
-    let original_runs = heard.iter().skip(noted.peer_urls.len()).any(|heard| matches!(heard, Heard::Cluster { .. }));
-    if has_majority && noted.was_forced(own) && !(is_elsewhere && original_runs) {
-        return if is_elsewhere { Cluster::MajorityWithFlagElsewhere } else { Cluster::MajorityWithFlag };
-    }
-    match heard.iter().any(|heard| matches!(heard, Heard::Cluster { history, .. } if history.succeeds(own))) {
-        true => Cluster::Successor,
-        false if has_majority => Cluster::Majority,
-        false => Cluster::NoMajority,
     }
 }

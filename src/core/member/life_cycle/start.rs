@@ -5,23 +5,32 @@
 use std::io;
 
 use super::evidence::{Boot, Cloned, Cluster, Entry, Evidence, Force, Log, Marker};
+use super::force::{Bid, Sighting, Survivor};
 use super::peers::{self, LogEnd, Reply};
 use super::table::{self, Advice, Reason, Row, State};
 use crate::member::boot::{self, STORE_PATH};
-use crate::member::membership::history::History;
 use crate::member::membership::{Member, Membership};
 use crate::member::repair::boot_repair::{Setup, Symptom};
-use crate::member::repair::files::{Damage, Files, Peers};
-use crate::member::repair::rejoin::Heard;
+use crate::member::repair::files::{Damage, Files};
 use crate::member::repair::{Part, WANTED_BACK, with_doctor};
 use crate::wal::Wal;
 
-const IGNORED_FORCE: &str =
-    "ignored --force-new-cluster, as the recovered cluster has a quorum: remove the flag, or stop its peers";
-const BESIDE_SUCCESSOR: &str = "--force-new-cluster forms a second cluster beside the recovered one: remove the flag \
-                                and add this member again on an empty directory, or stop the recovered cluster first";
-const BESIDE_VOTERS: &str = "--force-new-cluster at this replica would stop its voters, and a majority of them runs: \
-                             remove --force-new-cluster, or stop them first";
+/// The pause before an unsettled cluster is surveyed again.
+const SURVEY_PAUSE_MS: u64 = 250;
+/// A peer that has a leader in so many surveys has no dead one.
+const LEADER_SURVEYS: u64 = 20;
+
+const IGNORED_FORCE: &str = "ignored --force-new-cluster, which is left over: this member has run with it in a cluster \
+                             of several. Remove the flag. To force a cluster again, first start once without it";
+const UNSETTLED: &str = "waiting for a peer that has a leader, or is being forced too";
+const RIVAL: &str = "another survivor of this cluster was forced too, and this member would be a second cluster beside \
+                     the recovered one: remove --force-new-cluster and add this member again on an empty directory, or \
+                     stop the other one for good";
+const BESIDE_MAJORITY: &str = "--force-new-cluster would stop its voters and lose their later writes, although this \
+                               member's cluster has a quorum: remove --force-new-cluster, or stop all other members \
+                               first";
+const BEHIND_PEER: &str = "--force-new-cluster would lose writes, because a running peer has a longer log: use \
+                           `lockstepctl cluster recover`, which chooses the newest, or stop all other members first";
 const ELSEWHERE: &str = "--force-new-cluster may be left over: this member has run with it at another peer URL, and a \
                          majority of its cluster runs. To move the member, remove --force-new-cluster. If this is a \
                          copy that shall be a cluster of its own, start its original, or delete member/peers.json";
@@ -38,14 +47,20 @@ pub struct Start {
     /// The text of the marker, or of the boot's error.
     detail: String,
     symptom: Symptom,
+    survivor: Option<Survivor>,
+    surveys: u64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
     /// Call [`Start::tidy`].
     Tidy,
-    /// Find out what runs at each of these URLs, and call [`Start::hear_cluster`].
-    Listen(Vec<String>),
+    /// Pause, find out what runs at each of these URLs, and call [`Start::hear_cluster`]. From now until the member
+    /// runs, tell [`Start::bid`] at the peer ports.
+    Survey {
+        urls: Vec<String>,
+        pause_ms: u64,
+    },
     /// Ask for the [`LogEnd`] at each of these URLs, and call [`Start::hear_ends`]. Meanwhile, tell the own one. With a
     /// reason to wait, pause first.
     Compare {
@@ -88,11 +103,11 @@ impl Start {
         };
         let (mut marker, detail, damage) = read_markers(files);
         // A restore that is copied over a directory leaves the markers of the former files. The boot deletes them.
-        let is_restored = (marker != Marker::None || force == Force::Flag) && files.is_unbooted_restore();
+        let is_restored = (marker != Marker::None || force != Force::Off) && files.is_unbooted_restore();
         if is_restored && marker != Marker::PuttingAside {
             marker = Marker::None;
         }
-        let knows_cluster = force == Force::Flag && !is_restored && noted(files).is_some();
+        let survivor = Survivor::examine(&setup, force, is_restored);
         let knows_entry = damage.as_ref().is_some_and(|damage| damage.lacks.is_some());
         let evidence = Evidence {
             flags: *flags,
@@ -104,11 +119,23 @@ impl Start {
             has_unused_log: files.has_unused_log(),
             marker,
             has_helpers: (marker != Marker::None || log == Log::Lost) && setup.has_helpers(),
-            cluster: if knows_cluster { Cluster::Unasked } else { Cluster::NoMajority },
+            cluster: if survivor.is_some() && force != Force::Ordered { Cluster::Unasked } else { Cluster::Lost },
             entry: if knows_entry { Entry::Unasked } else { Entry::Kept },
             boot: Boot::Untried,
         };
-        Start { setup, evidence, damage, detail, symptom: Symptom::BootFails }
+        Start { setup, evidence, damage, detail, symptom: Symptom::BootFails, survivor, surveys: 0 }
+    }
+
+    /// Call this once for each process, even if the member does not get to run. Without the flag, it notes that the
+    /// next `--force-new-cluster` is meant. If that fails, the flag only stays spent.
+    pub fn note_flags(&self) {
+        if self.evidence.force == Force::Off {
+            let _ = self.setup.files.forget_force_flag();
+        }
+    }
+
+    pub fn bid(&self) -> Option<Bid> {
+        self.survivor.as_ref().map(|survivor| survivor.bid)
     }
 
     pub fn row(&self) -> &'static Row {
@@ -130,11 +157,10 @@ impl Start {
         let urls = || files.peers().unwrap_or_default().peer_urls;
         match state {
             State::Tidying => Step::Tidy,
-            State::Asking if reason == Reason::Force => {
-                let noted = files.peers().unwrap_or_default();
-                let former = noted.advertised.into_iter().filter(|url| !self.setup.applicant.peer_urls.contains(url));
-                Step::Listen(noted.peer_urls.into_iter().chain(former).collect())
-            }
+            State::Asking if reason == Reason::Force => Step::Survey {
+                urls: self.survivor.iter().flat_map(Survivor::urls).collect(),
+                pause_ms: if self.surveys == 0 { 0 } else { SURVEY_PAUSE_MS },
+            },
             State::Asking => Step::Compare { urls: urls(), wait: None },
             State::Waiting => Step::Compare { urls: urls(), wait: Some(self.text(reason)) },
             State::Repairing => {
@@ -167,16 +193,13 @@ impl Start {
     }
 
     /// Returns a warning for the operator.
-    pub fn hear_cluster(&mut self, heard: &[Heard]) -> Option<&'static str> {
-        let Setup { files, applicant, .. } = &self.setup;
-        self.evidence.cluster = match noted(files) {
-            Some((history, noted)) => peers::find_cluster(history, &noted, &applicant.peer_urls, heard),
-            None => Cluster::NoMajority,
-        };
+    pub fn hear_cluster(&mut self, sightings: &[Sighting]) -> Option<&'static str> {
+        self.surveys += 1;
+        let find = |survivor: &Survivor| survivor.find_cluster(sightings, self.surveys >= LEADER_SURVEYS);
+        self.evidence.cluster = self.survivor.as_ref().map_or(Cluster::Lost, find);
         match self.evidence.cluster {
-            Cluster::MajorityWithFlag => Some(IGNORED_FORCE),
-            // etcd and earlier releases obey at a voter, and scripts open copies of a directory that way.
-            Cluster::Successor if !applicant.is_replica => Some(BESIDE_SUCCESSOR),
+            Cluster::Spent => Some(IGNORED_FORCE),
+            Cluster::Unsettled if self.surveys == 1 => Some(UNSETTLED),
             _ => None,
         }
     }
@@ -208,13 +231,16 @@ impl Start {
         self.symptom = Symptom::of(error);
     }
 
-    /// Deletes the markers that a force has overruled.
+    /// Deletes the markers that a force has overruled, and notes where rivals could run.
     pub fn booted(&mut self) -> io::Result<()> {
+        let (files, has_joined) = (&self.setup.files, self.row().state == State::Joining);
         self.evidence.boot = Boot::Sound;
-        if self.evidence.forces() {
-            self.setup.files.forget_left_out().and_then(|()| self.setup.files.forget_damage())?;
+        if !self.evidence.forces() {
+            return Ok(());
         }
-        Ok(())
+        let survivor = self.survivor.as_ref().filter(|_| !has_joined && self.evidence.cluster != Cluster::OfCopy);
+        files.set_rivals(&Vec::from_iter(survivor.into_iter().flat_map(|it| it.peer_urls.clone())))?;
+        files.forget_left_out().and_then(|()| files.forget_damage())
     }
 
     /// The booted member's entry, if the flags have neither its name nor its URLs. After `member update`, the URLs
@@ -254,8 +280,9 @@ impl Start {
     fn text(&self, reason: Reason) -> String {
         let detail = &self.detail;
         match reason {
-            Reason::ForceBesideSuccessor => BESIDE_SUCCESSOR.to_owned(),
-            Reason::ForceBesideVoters => BESIDE_VOTERS.to_owned(),
+            Reason::Rival => RIVAL.to_owned(),
+            Reason::ForceBesideMajority => BESIDE_MAJORITY.to_owned(),
+            Reason::ForceBehindPeer => BEHIND_PEER.to_owned(),
             Reason::ForceElsewhere => ELSEWHERE.to_owned(),
             Reason::Diverged => format!("member/diverged.json keeps this member from starting: {detail}"),
             Reason::OldCopy => format!("this data directory is an old copy, and must not vote again ({detail})"),
@@ -286,8 +313,4 @@ fn read_markers(files: &Files) -> (Marker, String, Option<Damage>) {
         Some(damage) if !damage.is_old_copy => (Marker::Damaged(damage.part), damage.reason.clone(), Some(damage)),
         _ => (Marker::None, String::new(), None),
     }
-}
-
-fn noted(files: &Files) -> Option<(History, Peers)> {
-    files.history().zip(files.peers())
 }

@@ -109,10 +109,10 @@ impl Claim {
     }
 
     /// Whether this member has bootstrapped a cluster of its own, because its directory was empty and its flags name
-    /// nobody else, while its real cluster serves. It must then stop.
+    /// nobody else, while a member or a replica of its real cluster runs. It must then stop.
     pub fn is_second_cluster(&self, membership: &Membership, caller: &Claim) -> bool {
         let is_alone = self.history.began_empty() && membership.members().count() == 1 && self.peer == Known::Unlisted;
-        is_alone && self.is_stranger_to(caller) && caller.has_leader && caller.peer == Known::Started
+        is_alone && self.is_stranger_to(caller) && caller.peer == Known::Started
     }
 
     /// Evidence other than two identities: one store has a start that the other history has not seen.

@@ -4,6 +4,7 @@
 //! member/peers.json     who this member is and where its peers are, for when neither log nor store can tell
 //! member/history.json   the identity of the history; the log has a copy beside it
 //! member/former.json    the peers that still have the history from before this member's restore
+//! member/rivals.json    the peer URLs of the members that a force has removed, where another one may be forced
 //! member/damage.json    the last process has ended because of damage that a boot would not find
 //! member/diverged.json  the other members have lost writes that this one has
 //! member/left-out       a recovery has made a new cluster without this member
@@ -36,6 +37,7 @@ const PEERS_PATH: &str = "member/peers.json";
 const DAMAGE_NAME: &str = "damage.json";
 const HISTORY_NAME: &str = "history.json";
 const FORMER_PATH: &str = "member/former.json";
+const RIVALS_PATH: &str = "member/rivals.json";
 const DIVERGED_PATH: &str = "member/diverged.json";
 const INCARNATION_PATH: &str = "member/run.json";
 const MOVING_PATH: &str = "member/aside";
@@ -50,7 +52,7 @@ pub struct Files {
     pub wal_dir: String,
 }
 
-/// Only a hint: nothing that is safe depends on it.
+/// What the last process knew of its cluster. A member starts without it, too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peers {
     pub member_id: u64,
@@ -59,7 +61,7 @@ pub struct Peers {
     pub peer_urls: Vec<String>,
     /// The files of that member have been put aside.
     pub is_aside: bool,
-    /// Whether any process on these files has had `--force-new-cluster`, or was restarted by `cluster recover`.
+    /// Whether the last process has [spent](crate::member::life_cycle::force::spends_flag) `--force-new-cluster`.
     /// Release 0.5.0 does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub has_force_flag: Option<bool>,
@@ -97,8 +99,8 @@ impl Damage {
 
 impl Peers {
     /// Release 0.5.0 has assumed that of each member of a recovered cluster.
-    pub(crate) fn was_forced(&self, history: History) -> bool {
-        self.has_force_flag.unwrap_or(history.recovery > 0)
+    pub(crate) fn is_force_spent(&self, history: History) -> bool {
+        self.has_force_flag.unwrap_or(history.recovery > 0) && !self.peer_urls.is_empty()
     }
 
     pub fn of(member_id: u64, cluster_id: u64, membership: &Membership) -> Peers {
@@ -117,12 +119,20 @@ impl Files {
     /// A member that has never had a peer needs no file. Without the file, no store is fetched.
     pub fn set_peers(&self, peers: &Peers) -> io::Result<()> {
         let is_needless = peers.peer_urls.is_empty() && !self.disk.exists(PEERS_PATH)?;
-        if is_needless {
-            return Ok(());
-        }
-        let was_forced = self.peers().is_some_and(|noted| noted.was_forced(self.history().unwrap_or_default()));
-        let has_force_flag = peers.has_force_flag.map(|has_flag| has_flag || was_forced);
-        update(&*self.disk, PEERS_PATH, &Peers { has_force_flag, ..peers.clone() })
+        if is_needless { Ok(()) } else { update(&*self.disk, PEERS_PATH, peers) }
+    }
+
+    pub(crate) fn forget_force_flag(&self) -> io::Result<()> {
+        let spent = self.peers().filter(|noted| noted.is_force_spent(self.history().unwrap_or_default()));
+        spent.map_or(Ok(()), |noted| self.set_peers(&Peers { has_force_flag: Some(false), ..noted }))
+    }
+
+    pub fn rivals(&self) -> Vec<String> {
+        read(&*self.disk, RIVALS_PATH).unwrap_or_default()
+    }
+
+    pub(crate) fn set_rivals(&self, urls: &[String]) -> io::Result<()> {
+        if urls.is_empty() { remove(&*self.disk, RIVALS_PATH) } else { update(&*self.disk, RIVALS_PATH, &urls) }
     }
 
     /// `None` if only earlier releases have run on these files.
@@ -137,7 +147,7 @@ impl Files {
 
     /// Before a new log is created.
     pub(crate) fn forget_former_log(&self) -> io::Result<()> {
-        remove(&*self.disk, FORMER_PATH).and_then(|()| self.forget_left_out())?;
+        remove(&*self.disk, FORMER_PATH).and_then(|()| self.set_rivals(&[])).and_then(|()| self.forget_left_out())?;
         self.places(HISTORY_NAME).into_iter().try_for_each(|(disk, path)| remove(disk, &path))
     }
 
