@@ -91,10 +91,11 @@ fn save(cluster: &mut QuietCluster, puts: u64, requests: &mut BTreeSet<u64>) -> 
 
 /// The disk on which the restored initial member `id` starts for the first time.
 pub fn disk(setup: &Setup, id: u64, database: &[u8]) -> MemDisk {
-    disk_of(setup.boot_config(id), database)
+    // As with `--keep-revision`. Only the fleet skips revisions.
+    disk_of(setup.boot_config(id), database, Plan::Keep)
 }
 
-pub(crate) fn disk_of(config: boot::Config, database: &[u8]) -> MemDisk {
+pub(crate) fn disk_of(config: boot::Config, database: &[u8], plan: Plan) -> MemDisk {
     let boot::Config { member_id, cluster_id, initial_members, wal, .. } = config;
     let begins = boot::restored_at(initial_members.len());
     let built = MemDisk::new();
@@ -107,7 +108,7 @@ pub(crate) fn disk_of(config: boot::Config, database: &[u8]) -> MemDisk {
     drop(log);
     disk.create_dir_all(boot::SNAP_DIR).expect("it has room");
     let members = initial_members.iter().map(|member| (member.id, member.to_json().into())).collect();
-    let mut keep = NewCluster::new(0, (begins.index, begins.term), members).with_plan(Plan::Skip { after: 0, seen: 0 });
+    let mut keep = NewCluster::new(0, (begins.index, begins.term), members).with_plan(plan);
     let image = bytes::Bytes::copy_from_slice(database);
     store::load(&disk, STORE_PATH, image, database.len() as u64, &mut keep).expect("what was saved can be restored");
     // The command `cluster restore` finally syncs all files and directories. Here the files are copied instead, to

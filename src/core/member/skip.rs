@@ -57,6 +57,11 @@ impl Plan {
     }
 }
 
+/// Whether the history is new, and has yet to skip.
+pub fn is_planned(view: &View) -> bool {
+    matches!(Plan::load(view), Ok(Some(Plan::Skip { .. })))
+}
+
 /// A revision above all that a history can have used by now, if it is known to have reached `seen`.
 ///
 /// Each history that has skipped began at the number that the clock gave then, and has grown more slowly since.

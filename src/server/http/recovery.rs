@@ -21,7 +21,7 @@ use axum::{Json, Router};
 use lockstep_core::member::boot;
 use lockstep_core::member::membership::{Member, Membership, replica};
 use lockstep_core::member::repair::with_doctor;
-use lockstep_core::member::skip::Plan;
+use lockstep_core::member::skip;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::wal;
 use lockstep_host::text::time;
@@ -190,7 +190,7 @@ async fn describe(State(recovery): State<Arc<Recovery>>, request: Parts) -> Resp
         members: members(&membership),
         is_corrupt: has_alarm || view.known_damage() > 0 || node.upkeep.prevents_restart(),
         is_leaving,
-        plans_skip: matches!(Plan::load(&*view), Ok(Some(Plan::Skip { .. }))),
+        plans_skip: skip::is_planned(&view),
         verifies_no_more,
         facts: shows_facts.then_some(facts),
         archive: (is_root && !node.cannot_tell_root()).then_some(&recovery.archive_settings),

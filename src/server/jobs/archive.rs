@@ -14,6 +14,7 @@ use std::time::Duration;
 use lockstep_core::member::archive::service::{self, Orders, Service};
 use lockstep_core::member::archive::{Checks, Done, Facts, Job, Lane, News, Settings, State, heartbeat_request};
 use lockstep_core::member::driver::ToLog;
+use lockstep_core::member::skip;
 use lockstep_core::ports::bucket;
 use lockstep_core::wal;
 use lockstep_host::archive::keys::Recipient;
@@ -170,7 +171,8 @@ impl Archiving {
         let (mut flush, mut lacked_encryption) = (None, false);
         loop {
             let (status, view, unix_ms) = (node.status(), node.newest(Clearance::MEMBER), time::unix_ms());
-            let leads = (status.leader == node.member_id).then_some(status.term);
+            // A new timeline begins after the skip, so that it claims no revision of the former one.
+            let leads = (status.leader == node.member_id && !skip::is_planned(&view)).then_some(status.term);
             let (history, moments) = (node.membership().history(), node.views.moments());
             let facts = Facts { now: node.now(), unix_ms, leads, view: &view, moments: &moments };
             let may_propose = status.leader != 0 && !node.is_stopping();

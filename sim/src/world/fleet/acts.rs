@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use lockstep_core::interop::store::{Export, For};
 use lockstep_core::member::boot::{self, STORE_PATH, WAL_DIR};
+use lockstep_core::member::skip::Plan;
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::disk::Disk;
 
@@ -149,7 +150,11 @@ impl Fleet {
         let config =
             boot::Config { cluster_id: local.cluster_id, initial_members, ..self.setup.boot_config(local.member_id) };
         let truth = Truth { past: Past::Restored(saved.clone()), writes: saved.writes.clone(), ..Truth::default() };
-        Ok(Volume { disk: restored::disk_of(config, file), truth, ..Volume::default() })
+        Ok(Volume {
+            disk: restored::disk_of(config, file, Plan::Skip { after: 0, seen: 0 }),
+            truth,
+            ..Volume::default()
+        })
     }
 
     /// Flips a bit of each copy of these bytes in the files under `prefix`, except for the last `spared` ones.

@@ -1,7 +1,9 @@
 //! Reads a snapshot and the entries after it, and checks that they form one chain.
 
 use bytes::Bytes;
+use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::Entry;
+use prost::Message;
 
 use super::catalog::{self, NAMES, Plan};
 use super::format::{self, End, Header, Kind, Segment, Snapshot, Timeline, Writer};
@@ -179,20 +181,40 @@ pub fn apply<M: Machine>(
     machine: &mut M,
     report: &mut dyn FnMut(u64),
 ) -> Result<(), M::Error> {
-    // An entry writes at most one revision.
-    let most_entries = |machine: &M| plan.revision.map_or(i64::MAX, |revision| revision - machine.revision()).max(0);
-    let mut chain = base.chain(bucket, plan.last_index);
-    while most_entries(machine) > 0
+    let missing = |machine: &M| plan.revision.map(|revision| revision - machine.revision());
+    let goes_on = |machine: &M| missing(machine).is_none_or(|revisions| revisions > 0);
+    let (mut chain, began) = (base.chain(bucket, plan.last_index), goes_on(machine));
+    while goes_on(machine)
         && let Some(entries) = chain.next(true)?
     {
         let mut entries = entries.into_iter();
-        while entries.len() > 0 && most_entries(machine) > 0 {
-            let some = entries.by_ref().take(most_entries(machine).try_into().unwrap_or(usize::MAX)).collect();
-            machine.apply(some)?;
+        while entries.len() > 0 && goes_on(machine) {
+            machine.apply(portion(&mut entries, missing(machine)))?;
         }
         report(chain.passed());
     }
-    Ok(())
+    match plan.revision.filter(|revision| began && *revision < machine.revision()) {
+        Some(revision) => {
+            let text = format!("a recovery has skipped revision {revision}: name another revision, or a time");
+            Err(Error::Failed(text).into())
+        }
+        None => Ok(()),
+    }
+}
+
+/// Takes at least one entry, and none after the one that may complete so many `revisions`. Only a skip writes several.
+pub fn portion(entries: &mut impl Iterator<Item = Entry>, revisions: Option<i64>) -> Vec<Entry> {
+    let Some(revisions) = revisions else { return entries.collect() };
+    let mut taken = Vec::new();
+    for entry in entries {
+        let is_skip = InternalRaftRequest::decode(entry.data.clone().unwrap_or_default())
+            .is_ok_and(|it| it.revision_skip.is_some());
+        taken.push(entry);
+        if is_skip || taken.len() as i64 >= revisions {
+            break;
+        }
+    }
+    taken
 }
 
 pub fn encrypted(name: &str) -> Error {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use lockstep_core::member::archive::catalog::Plan;
-use lockstep_core::member::archive::replay::{self, Machine};
+use lockstep_core::member::archive::replay::{self, Machine, portion};
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::mvcc::{HashKv, Pass};
 use lockstep_core::ports::bucket::Bucket;
@@ -53,10 +53,8 @@ impl Machine for Hashing<'_> {
     fn apply(&mut self, entries: Vec<Entry>) -> Result<(), Error> {
         let mut entries = entries.into_iter();
         while entries.len() > 0 {
-            // An entry writes at most one revision.
-            let before_hash = (self.wanted.hash_revision - self.revision()).max(1) as usize;
-            let count = if self.found.is_some() { entries.len() } else { before_hash };
-            self.store.apply(entries.by_ref().take(count).collect())?;
+            let before_hash = self.found.is_none().then(|| self.wanted.hash_revision - self.revision());
+            self.store.apply(portion(&mut entries, before_hash))?;
             self.hash_if_due()?;
         }
         Ok(())
