@@ -150,6 +150,10 @@ impl peer::Handler for PeerHandler {
         self.mailbox.consensus(Input::Unreachable(peer));
     }
 
+    fn connected(&self, _peer: u64) {
+        self.node.get().inspect(|node| node.upkeep.looks.begin_soon());
+    }
+
     fn disconnected(&self, peer: u64) {
         self.node.get().inspect(|node| node.upkeep.note_break(node.status().commit));
         self.mailbox.consensus(Input::Disconnected(peer));

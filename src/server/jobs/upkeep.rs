@@ -29,7 +29,8 @@ const LEADERLESS_WARNING: Duration = Duration::from_secs(15);
 pub(crate) async fn run(node: Arc<Node>, settings: Arc<Settings>, transport: Transport, log: wal::Reader, exit: Fatal) {
     let mut note = Note::new(Path::new(&settings.data_dir));
     let (mut was_lost, mut led, mut warning) = (None, Instant::now(), LEADERLESS_WARNING);
-    let mut lost_at = led;
+    // The last look that has found the files. A peer that connects brings about a look.
+    let mut found_at = led;
     while !node.is_stopping() {
         let (began, own, settings) = (Instant::now(), node.clone(), settings.clone());
         let look = run_blocking(move || {
@@ -47,8 +48,8 @@ pub(crate) async fn run(node: Arc<Node>, settings: Arc<Settings>, transport: Tra
 
         let Seen { files_lost, are_files_replaced, .. } = node.upkeep.seen();
         let lost = files_lost.is_some().then_some(are_files_replaced);
-        if was_lost.is_none() {
-            lost_at = began;
+        if lost.is_none() {
+            found_at = began;
         }
         let is_news = std::mem::replace(&mut was_lost, lost) != lost;
         match (is_news, files_lost) {
@@ -66,7 +67,7 @@ pub(crate) async fn run(node: Arc<Node>, settings: Arc<Settings>, transport: Tra
             // Entries of another history must not change the last copy.
             (false, Some(_)) if node.upkeep.exit_waits() => transport.pause(),
             // By now, peers that have lost their files at the same time have noticed it, too.
-            (false, Some(error)) => withdraw(&node, &log, have_stayed(&node, &transport, lost_at), || exit(error)),
+            (false, Some(error)) => withdraw(&node, &log, have_stayed(&node, &transport, found_at), || exit(error)),
             (true, None) => info!("the files of this member are back"),
             (false, None) => {}
         }

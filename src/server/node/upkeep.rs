@@ -170,10 +170,14 @@ impl Upkeep {
 }
 
 impl Rounds {
+    pub(crate) fn begin_soon(&self) {
+        self.asked.notify_one();
+    }
+
     /// Waits for a round that begins after this call.
     pub(crate) async fn ask(&self, limit: Duration) {
         let now = Instant::now();
-        self.asked.notify_one();
+        self.begin_soon();
         self.ends(now, limit).await;
     }
 

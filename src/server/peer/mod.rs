@@ -189,6 +189,8 @@ pub trait Handler: Send + Sync + 'static {
     fn unreachable(&self, peer: u64);
     /// A stream from or to this peer has ended. Other streams may still be open.
     fn disconnected(&self, _peer: u64) {}
+    /// A stream from this peer has been opened.
+    fn connected(&self, _peer: u64) {}
     /// All streams from and to this peer have ended, and the peer refuses new ones.
     fn gone(&self, _peer: u64) {}
     /// From now on the member `via` relays to this peer; with `None`, the direct link is used.

@@ -59,6 +59,7 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Remote>, kind: StreamKind
             Ok((_link, body)) => {
                 refused.clear();
                 peer.status.activate();
+                shared.handler.connected(peer.id());
                 info!(
                     "stream-reader-type" = kind.name(), "local-member-id" = %local, "remote-peer-id" = %remote,
                     "established TCP streaming connection with remote peer"

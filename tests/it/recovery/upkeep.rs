@@ -261,11 +261,25 @@ fn the_last_copy_stays_open_if_old_copies_contradict_it() {
 
 #[test]
 fn a_member_without_files_does_not_trust_peers_that_have_been_away() {
+    lose_files_while_peers_are_away(true);
+}
+
+/// It took them for peers that had stayed, and exited, although they may have returned on old copies.
+#[test]
+fn a_member_does_not_trust_peers_that_return_before_it_notices_its_loss() {
+    lose_files_while_peers_are_away(false);
+}
+
+fn lose_files_while_peers_are_away(is_noticed: bool) {
     let mut cluster = Cluster::lockstep(3, &[]);
     (0..3).for_each(|i| cluster.set(i, "key", ""));
     cluster.members[..2].iter_mut().for_each(Member::kill);
+    // Its next periodic look comes as late as possible.
+    examine(&cluster.members[2]);
     fs::remove_file(cluster.members[2].data_dir.join(STORE_PATH)).unwrap();
-    cluster.members[2].wait_for_log("this member has lost its files");
+    if is_noticed {
+        cluster.members[2].wait_for_log("this member has lost its files");
+    }
     cluster.members[..2].iter_mut().for_each(Member::spawn);
     cluster.set(0, "key", "");
     let member = &cluster.members[2];
