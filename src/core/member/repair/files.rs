@@ -174,10 +174,21 @@ impl Files {
 
     /// Whether these are restored files whose identity does not yet tell their cluster from the former one.
     pub fn is_fresh_restore(&self) -> bool {
-        let is_unsealed = |log: &Log| !log.has_booted || !self.history().is_some_and(History::is_named);
+        let is_sealed = self.history().is_some_and(History::is_named);
         self.peers().is_none() && self.has_unused_log()
             || !self.former().is_empty()
-            || self.log().is_some_and(|log| log.snapshot == (log.last_index, 1) && is_unsealed(&log))
+            || match self.log().filter(|log| log.last_index > 0) {
+                Some(log) => log.snapshot == (log.last_index, 1) && !(log.has_booted && is_sealed),
+                None => !is_sealed && self.has_restored_store(),
+            }
+    }
+
+    /// Whether the store has keys, although none of its members has run. Only a restore leaves that.
+    fn has_restored_store(&self) -> bool {
+        let has_members = |remains: &Remains| remains.membership.members().next().is_some();
+        let remains = Remains::read(self, |remains| !has_members(remains));
+        let Remains { membership, revision, .. } = &remains;
+        *revision > 1 && has_members(&remains) && !membership.members().any(|member| membership.has_run(member.id))
     }
 
     /// Whether these are the files of a new member that has received neither an entry nor a store.

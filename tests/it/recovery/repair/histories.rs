@@ -165,6 +165,24 @@ fn a_member_whose_flags_name_only_itself_serves_no_second_cluster() {
     assert_restored(&cluster, &[0]);
 }
 
+/// Only its log showed that the member was restored, so it put the restored store aside, and joined the former cluster.
+#[test]
+fn a_restored_member_without_a_readable_log_does_not_rejoin_its_former_cluster() {
+    let (mut cluster, _) = filled(&[REJOIN, "--strict-reconfig-check=false"]);
+    save(&cluster);
+    cluster.members[2].kill();
+    // The same damage in a member that has served is repaired.
+    fs::write(segment(&cluster.members[2]), noise(8_192)).expect("the log");
+    cluster.members[2].spawn();
+    await_whole(&mut cluster);
+    cluster.members[2].kill();
+    restore(&mut cluster, 2, "good.db", None);
+    let restored = &mut cluster.members[2];
+    fs::write(segment(restored), noise(8_192)).expect("the log");
+    restored.spawn();
+    assert!(!restored.wait_end().success() && !restored.data_dir.join("damaged").exists(), "{}", restored.log());
+}
+
 #[test]
 fn the_doctor_advises_no_repair_that_a_fresh_restore_refuses() {
     let mut cluster = Cluster::lockstep(3, &[]);
