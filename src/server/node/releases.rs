@@ -19,9 +19,9 @@ use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::membership::{Member, Membership};
 use lockstep_core::member::portable::Proposer;
 use parking_lot::Mutex;
-use tracing::warn;
 
 use super::Node;
+use super::threads::Fatal;
 use crate::peer::{self, Peers};
 use crate::pool::beat;
 
@@ -157,9 +157,9 @@ async fn ask_programs(node: &Node, generation: Generation) -> Vec<(Member, Optio
     others.into_iter().zip(answers).map(remember).collect()
 }
 
-/// Learns what the started members run before a client's request depends on it, and warns if authentication gets
+/// Learns what the started members run before a client's request depends on it, and exits if authentication gets
 /// enabled while an etcd decides differently about permissions. Runs until the member stops.
-pub(crate) async fn look_after(node: Arc<Node>) {
+pub(crate) async fn look_after(node: Arc<Node>, exit: Fatal) {
     let mut stopping = node.watch_stopping();
     let mut was_enabled = node.auth().is_enabled();
     loop {
@@ -174,7 +174,7 @@ pub(crate) async fn look_after(node: Arc<Node>) {
             ask_programs(&node, Generation::Users).await;
         }
         if !was_enabled && let Err(error) = check_permissions(node.peers(), node.member_id, &auth, &membership).await {
-            warn!(%error, "members may decide differently about requests");
+            return exit(error);
         }
         was_enabled = auth.is_enabled();
     }

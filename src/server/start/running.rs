@@ -100,8 +100,10 @@ pub(super) struct Running {
     pub settings: Arc<Settings>,
     threads: MemberThreads,
     pub files: Files,
-    /// Stops a replica whose data differs, and keeps it from starting again.
+    /// Stops a member whose data differs, and keeps it from starting again.
     stop_diverged: threads::Fatal,
+    /// Stops a member that must not take part in its cluster.
+    exclude: threads::Fatal,
     pub restart: Option<mend::Restart>,
     _helper: Arc<dyn Helper>,
 }
@@ -178,7 +180,7 @@ impl Running {
         let panicked = exit.at_once("fatal: shutting down, this member would leave clients without answers");
         node::registries::serve_requests(&workers, &node, &panicked);
         watching::serve_watching(&workers, &node, &panicked);
-        let excluded = exit.at_once("fatal: shutting down, this member must not take part in the cluster");
+        let exclude = exit.at_once("fatal: shutting down, this member must not take part in the cluster");
         let local = Local { member_id: node.member_id, cluster_id: node.cluster_id };
         let guard = GuardDriver::new(
             Guard::new(local, &status, !remotes.is_empty()),
@@ -186,7 +188,7 @@ impl Running {
             files.clone(),
             node.clone(),
             clock,
-            excluded,
+            exclude.clone(),
         );
         let stop_diverged = exit.diverged("fatal: shutting down, this member must not serve its data");
         let handler = Arc::new(PeerHandler::new(mailbox, log.clone(), snapshots, guard, stop_diverged.clone()));
@@ -259,6 +261,7 @@ impl Running {
             threads,
             files,
             stop_diverged,
+            exclude,
             restart,
             departure,
             _helper: helper,
@@ -300,7 +303,7 @@ impl Running {
         tokio::spawn(mend::keep_notes(node.clone(), self.files.clone(), self.settings.force_new_cluster, advertised));
         tokio::spawn(rivals::watch(node.clone(), self.files.clone()));
         tokio::spawn(v2_expiry::run(node.clone()));
-        tokio::spawn(releases::look_after(node.clone()));
+        tokio::spawn(releases::look_after(node.clone(), self.exclude.clone()));
         let ticks = (config.election_ms / config.heartbeat_ms, config.initial_election_tick_advance);
         let tick = Duration::from_millis(config.heartbeat_ms);
         tokio::spawn(first_election::advance(node.clone(), self.transport.clone(), tick, ticks.0, ticks.1));

@@ -116,8 +116,10 @@ fn an_old_etcd_must_be_upgraded_before_there_are_users() {
     for part in ["m0 (etcd 3.5.1)", "m1 (etcd 3.5.1)", "upgrade them to etcd 3.5.30, 3.6.11, 3.7.0 or newer"] {
         assert!(refused.message().contains(part), "{refused}");
     }
-    // With users, another lockstepd does not take the place of an etcd, and none joins.
+    // With users, it stops, another lockstepd does not take the place of an etcd, and none joins.
     with_users(&cluster, 0);
+    assert!(!cluster.members[2].wait_end().success());
+    assert!(cluster.members[2].log().contains("which does not check all permissions in txns"));
     // A member that does not know of the users yet would take part before it refuses, and outdate etcd's directory.
     eventually("a login", || cluster.client(1).log_in("root", "secret"));
     cluster.members[1].terminate();
@@ -134,6 +136,7 @@ fn an_old_etcd_must_be_upgraded_before_there_are_users() {
         cluster.members[i].run_as(&program);
         cluster.members[i].restart();
     }
+    cluster.members[2].spawn();
     let mut root = cluster.client(2);
     eventually("a login", || root.log_in("root", "secret"));
     add_user(&root, "alice").expect("a user");
