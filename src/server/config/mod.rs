@@ -23,7 +23,7 @@ mod validate;
 pub mod value;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use flags::{FlagSet, Note, Stop};
@@ -269,6 +269,9 @@ fn read_file(path: &str, line: &FlagSet, env: &[(String, String)], notes: &mut V
     match check(&flags, notes) {
         Ok(config) => {
             notes.push(Note::ConfigFile(path.to_string()));
+            if flags.text("data-dir").is_empty() {
+                check_ignored_data_dir(path, &config, line, env).map_err(Stop::Refused)?;
+            }
             Ok(config)
         }
         Err(Stop::Refused(error)) => {
@@ -279,6 +282,21 @@ fn read_file(path: &str, line: &FlagSet, env: &[(String, String)], notes: &mut V
             }))
         }
         Err(stop) => Err(stop),
+    }
+}
+
+/// A member must not start empty in the default directory, while a setting that the file overrides names its data.
+fn check_ignored_data_dir(path: &str, config: &Config, line: &FlagSet, env: &[(String, String)]) -> Result<(), String> {
+    let has_member = |dir: &Path| !dir.as_os_str().is_empty() && dir.join("member").is_dir();
+    let variable = env.iter().filter(|(name, _)| name == "ETCD_DATA_DIR").map(|(name, dir)| (&name[..], &dir[..]));
+    let mut ignored = [("--data-dir", line.text("data-dir"))].into_iter().chain(variable);
+    match ignored.find(|(_, dir)| has_member(Path::new(dir))).filter(|_| !has_member(&config.data_dir)) {
+        Some((setting, dir)) => Err(format!(
+            "{setting} names a member's data in {dir}, but is ignored beside {path}, so this member would start empty \
+             in {}: set data-dir in that file",
+            config.data_dir.display()
+        )),
+        None => Ok(()),
     }
 }
 

@@ -289,6 +289,29 @@ fn a_file_that_sets_nothing_gets_a_warning() {
     }
 }
 
+/// The member served an empty store from the default directory.
+#[test]
+fn a_file_does_not_hide_a_data_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let [file, used, new] = [FILE, "used", "new"].map(|name| dir.path().join(name).to_str().unwrap().to_owned());
+    std::fs::create_dir_all(dir.path().join("used/member")).unwrap();
+    for (text, ignored, is_refused) in
+        [("", &used, true), ("name: a", &used, true), ("", &new, false), (&format!("data-dir: {new}"), &used, false)]
+    {
+        std::fs::write(&file, text).unwrap();
+        let args = [format!("--config-file={file}"), format!("--data-dir={ignored}")];
+        for loaded in [config::load(&args, &[]), config::load(&args[..1], &[("ETCD_DATA_DIR".into(), ignored.clone())])]
+        {
+            let refusal = loaded.err().map(|failed| format!("{:?}", failed.stop));
+            assert_eq!(
+                refusal.map(|why| why.contains("set data-dir in that file")),
+                is_refused.then_some(true),
+                "{text:?}"
+            );
+        }
+    }
+}
+
 /// etcd ignores the rest of such a file silently.
 #[test]
 fn lines_behind_the_document_get_a_warning() {
