@@ -41,7 +41,7 @@ fn first_after(trace: &str, since_ms: u64, event: &str) -> (u64, u64) {
 fn files_stay_beside_another_history() {
     check("4s save 1; 5s restore 1,2 from 1; 9s damage-log 3", "the files are of history");
     check("4s unmount 1,2,3; 9s mount 1; 11s damage-store 1", "it belongs to another history");
-    check("4s force 1; 6s unforce 1", "2 exits: it was removed");
+    check("4s isolate 1; 4s force 1; 6s unforce 1; 6s connect 1", "2 exits: it was removed");
 }
 
 /// The leader still has the entry when the two others ask for it, so both begin to rejoin.
@@ -75,6 +75,25 @@ fn stale_flags_start_no_second_cluster() {
     check("7s flags 1 name 1; 7s wipe 1", "proposes ConfChangeAddLearnerNode");
     check("7s force 1; 7s wipe 1", "proposes ConfChangeAddLearnerNode");
     check("7s flags 4,5 name 1,4,5; 7s start 4,5", "describes a new cluster");
+}
+
+#[test]
+fn no_force_and_no_empty_member_overrules_a_cluster() {
+    let grown = "3s stop 2,3; 3s force 1; 5s wipe 2,3; 5s add 2; 12s add 3";
+    let rivals = "3s stop 3; 3s isolate 2; 3s force 1,2";
+    for (acts, after_s, expected) in [
+        // The flag is left over, and its member is the first to return.
+        (format!("{grown}; 15s stop 1; 18s stop 2,3; 18s start 1; 21s start 2,3"), 38, " 2 acknowledges write"),
+        (format!("{grown}; 15s stop 2,3; 15s unforce 1; 15s crash 1; 18s force 1"), 38, " 1 acknowledges write"),
+        ("3s force 1".to_owned(), 3, "cluster has a quorum"),
+        (format!("{rivals}; 8s connect 2"), 8, "yields to its rival"),
+        (format!("{rivals}; 8s unforce 1; 8s stop 1; 8s connect 2; 9s start 1"), 9, "1 exits: another survivor"),
+        ("7s replica 4; 10s wipe 1,2,3".to_owned(), 10, "calls this one"),
+        ("7s replica 4; 10s stop 4; 10s wipe 1,2,3".to_owned(), 38, " 1 acknowledges write"),
+    ] {
+        let trace = played(&format!("members 3\nuntil 42s\ndefaults server\nknob spares 1\n{}", lines_of(&acts)));
+        first_after(&trace, after_s * 1_000, expected);
+    }
 }
 
 #[test]
@@ -201,14 +220,14 @@ fn a_fresh_restore_takes_nothing_from_the_former_cluster() {
 /// A limit of the fault model: the restore stays out, also when the forced cluster is gone.
 #[test]
 fn a_forced_cluster_stops_a_new_restore_of_its_file() {
-    let forced = "4s save 1; 4s restore 1,2,3 from 1; 9s force 2; 9.5s restore 1 from 1; 11s unforce 2";
+    let forced = "4s save 1; 4s restore 1,2,3 from 1; 9s stop 1,3; 9s force 2; 9.5s restore 1 from 1; 9.5s start 1,3; 11s unforce 2";
     check(&format!("{forced}; 13s restore 2 from 1"), "1 exits: a recovery has left it out");
 }
 
 /// The store lacks the first removals, so the second ones are appended, and then refused.
 #[test]
 fn a_cluster_that_is_forced_twice_can_grow() {
-    check("4s force 2; 5.5s force 2; 8s wipe 3; 8s add 3", "2 proposes ConfChangeAddNode");
+    check("4s stop 1,3; 4s force 2; 5.5s force 2; 8s wipe 3; 8s add 3", "2 proposes ConfChangeAddNode");
 }
 
 #[test]
@@ -250,7 +269,8 @@ fn each_promise_of_the_manual_is_judged() {
         (22, "7s replica 4; 10s stop 1,2,3; 13s recover 4; 17s start 1"),
         (28, "3s image 1,2,3; 6s roll-back 1,2,3"),
         (14, "3s save 1; 3s restore 1,2,3 from 1; 7s clone 4 from 1; 12s salvage 2 from 1"),
-        (16, "3s force 1; 5s wipe 2; 5s add 2; 12s crash 1"),
+        (16, "3s stop 2,3; 3s force 1; 5s wipe 2; 5s add 2; 12s crash 1"),
+        (14, "3s force 1; 5s stop 3; 5s isolate 2; 5s force 2; 9s connect 2"),
     ] {
         let head = format!("members 3\nuntil {until_s}s\ndefaults server\nknob auto_rejoin 1\nknob spares 1");
         let marks = played_for(&format!("{head}\n{}", lines_of(acts)), |report| report.marks).into_keys();

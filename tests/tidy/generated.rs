@@ -36,8 +36,8 @@ A member examines its directory, and takes the first row that matches. After eac
 The server, the simulator and `lockstepctl doctor` share this table.
 
 `--force-new-cluster` and `cluster recover` overrule the markers of a divergence, a recovery and damage, and rule out
-repairs. The flag is ignored if it is left over: the member has run with it before, at the same peer
-URL, and a majority of its cluster runs. A restore that is copied over a directory overrules all former markers.
+repairs. The flag is *spent*, and ignored, if the last process has run with it in a cluster of several. A copy at other
+peer URLs is forced whatever its cluster does. A restore that is copied over a directory overrules all former markers.
 
 To *replace* a member, run [`lockstepctl doctor`](../operating/recovery.md#doctor). It prints the commands, and chooses
 another way if the directory may have the last copy of the data.

@@ -120,13 +120,14 @@ impl Repairs<'_> {
         initial: &[Member],
         asking: impl Future<Output = Result<(), String>>,
     ) -> Result<(), String> {
-        // The first has listened already. Data that need not survive a crash is that of a test, which starts often.
-        if self.config.auto_rejoin || self.config.unsafe_no_fsync {
-            return asking.await;
-        }
         let presence = Presence { nonce: random_seed(), founds: Some(local.cluster_id), has_data: false };
         let listener = PreBootListener::shared(presence, self.tickets.clone());
+        // With the first flag, the member has listened already. The second is for tests, which start often.
+        let listens = !self.config.auto_rejoin && !self.config.unsafe_no_fsync;
         let listening = async {
+            if !listens {
+                return Ok(());
+            }
             tokio::time::sleep(Duration::from_millis(LISTEN_MS)).await;
             let limit = Instant::now() + Duration::from_millis(HANDSHAKE_MS);
             while listener.lock().has_visitors() && Instant::now() < limit {
@@ -136,7 +137,7 @@ impl Repairs<'_> {
         };
         self.present(&listener, try_join(asking, listening)).await?;
         let callers = std::mem::take(&mut listener.lock().callers);
-        callers.iter().try_for_each(|caller| caller.admits(local, initial)).map_err(with_doctor)
+        callers.iter().filter(|_| listens).try_for_each(|caller| caller.admits(local, initial)).map_err(with_doctor)
     }
 
     async fn log_end(&self) -> Result<Option<LogEnd>, String> {

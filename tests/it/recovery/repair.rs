@@ -3,6 +3,7 @@
 mod checks;
 mod copies;
 mod histories;
+mod overruling;
 mod procedures;
 mod rights;
 

@@ -223,7 +223,10 @@ fn the_last_copy_stays_open_if_an_old_copy_removes_its_member() {
     let value = noise(100);
     let mut cluster = with_last_copy(&value, 1);
     cluster.members[0].add_flags(&["--force-new-cluster"]);
-    cluster.members[0].spawn();
+    // A force is refused beside a peer that answers.
+    cluster.members[2].signal(libc::SIGSTOP);
+    cluster.members[0].restart();
+    cluster.members[2].signal(libc::SIGCONT);
     assert_eq!(exit_after_saving(cluster, &value), Some(0));
 }
 

@@ -9,7 +9,7 @@ use lockstep_core::sometimes;
 
 use super::Fleet;
 use super::answers::{Lease, TTL_MS};
-use super::host::{Host, home};
+use super::host::{Host, Process, home};
 use super::ledger::{Ledger, Past, Truth, Writes, writes_in};
 use crate::world::site::Failure;
 
@@ -233,7 +233,9 @@ fn is_available(host: &Host) -> bool {
 
 fn may_vote(host: &Host) -> bool {
     let Truth { is_rolled_back, is_refused, is_left_out, .. } = host.volume.truth;
-    is_available(host) && !is_rolled_back && !is_refused && !is_left_out
+    // The operator has to remove a force that is refused. One that is left over must not keep its member out.
+    let refuses_force = host.forces && !host.volume.truth.has_spent_force && matches!(host.process, Process::Down);
+    is_available(host) && !is_rolled_back && !is_refused && !is_left_out && !refuses_force
 }
 
 fn is_sound(host: &Host) -> bool {

@@ -10,7 +10,7 @@ use crate::member::membership::guard::Local;
 /// How long the member listens. That covers two dials of each caller, and is less than etcd takes for its first
 /// election. A caller that comes later [stops](crate::member::membership::border::Claim::is_second_cluster) a member
 /// that is alone.
-pub const LISTEN_MS: u64 = 250;
+pub const LISTEN_MS: u64 = 200;
 /// It waits at most so much longer for a caller that has connected, but has not sent its request yet.
 pub const HANDSHAKE_MS: u64 = 1_000;
 

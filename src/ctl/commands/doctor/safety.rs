@@ -23,7 +23,8 @@ pub(super) fn judge(view: &View, shell: &Shell, found: &mut Findings) {
     replicas(view, found);
     for member in view.running().filter(|member| member.status.force_new_cluster && view.listed().len() > 1) {
         let (name, flags) = (member.name(), ["--force-new-cluster=false", "--force-new-cluster-bump-amount=0"]);
-        let text = "It was started with --force-new-cluster. A restart with that flag can remove all other members.";
+        let text =
+            "It was started with --force-new-cluster. The flag is left over, and would be ignored in a real recovery.";
         let start = Step::start(name, flags.map(str::to_owned).into()).noting("Remove both from its configuration");
         found.add(Warning, "quorum", name, text).cure = vec![Step::new(Kind::Stop, "Stop the member").on(name), start];
     }
