@@ -218,7 +218,7 @@ fn a_released_snapshot_is_restored_and_gives_the_same_answers() {
         let expected = readme.split("```\n").nth(1).expect("the snapshot's answers");
         let (saved, made) = (data.path().join("saved.db"), data.path().join("restored"));
         let path = |path: &Path| path.display().to_string();
-        lockstepctl(&["snapshot", "restore", &path(&saved), "--data-dir", &path(&made)]);
+        lockstepctl(&["snapshot", "restore", &path(&saved), "--keep-revision", "--data-dir", &path(&made)]);
         let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[]).expect("lockstepd is built");
         cluster.members[0].switch_to(Kind::Lockstepd, &made);
         cluster.members[0].restart();

@@ -180,7 +180,7 @@ pub fn boot_at(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config, un
     if history.is_pending() {
         skip::plan_restored(&mut store)?;
     }
-    let is_restored = store.view().term() == 1 && matches!(skip::Plan::load(&store)?, Some(skip::Plan::Skip { .. }));
+    let is_restored = store.view().term() == 1 && skip::Plan::load(&store)?.is_some();
     let unused_term = skip::by_clock(unix_s.saturating_mul(1_000));
     if is_new {
         if applied > 0 {
@@ -277,7 +277,7 @@ pub fn boot_at(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config, un
     };
     let mut consensus = Consensus::new(raft, recovered).map_err(Error::Raft)?;
     consensus.learn_log_sizes(wal.sizes());
-    consensus.least_term = if is_restored { unused_term } else { super::bump::first_term(&applier.view()) };
+    consensus.least_term = super::bump::first_term(&applier.view()).max(if is_restored { unused_term } else { 0 });
     Ok(Booted {
         member_id,
         cluster_id: log.metadata.cluster_id,

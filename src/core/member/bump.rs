@@ -2,7 +2,7 @@
 //!
 //! The operator's amount takes the place of the [skip](super::skip), and all older revisions are compacted.
 //!
-//! The term rises to the new revision, also after a restore with `--bump-revision`: Patroni refuses a member whose term
+//! The term rises at least to the new revision, also after a restore with `--bump-revision`: Patroni refuses a member whose term
 //! is lower than one that it has seen under the same cluster ID.
 //!
 //! No entry describes the change. So the log is cut off first: members that join get a snapshot, and an archive begins

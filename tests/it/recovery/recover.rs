@@ -113,7 +113,8 @@ fn a_survivor_becomes_a_cluster_and_old_members_stop() {
     assert!(ctl.ok("cluster recover --yes").contains("m0 is a cluster of its own"));
     assert!(ctl.revision() > 86_400 * 100_000 && cluster.members[0].pid() == pid);
     assert_eq!((ctl.ok("get a"), ctl.ok("member list").lines().count()), ("a\n1\n".to_owned(), 1));
-    ctl.fails("get a --rev 2", "has been compacted");
+    assert_eq!(ctl.ok("get a --rev 2"), "a\n1\n");
+    ctl.fails("get a --rev 3", "has been compacted");
     // Together, they are a majority of the old cluster.
     let before: Vec<usize> = cluster.members.iter().map(|old| old.log().matches("elected leader").count()).collect();
     cluster.members[1..].iter_mut().for_each(|old| old.spawn());
@@ -418,7 +419,7 @@ fn only_silence_counts_as_death() {
     assert!(both.code == Some(1) && both.stderr.contains("different histories"), "{}", both.stderr);
     let ended = answering(&url, &stranger, || ctl.run("cluster recover --yes --assume-dead m1"));
     assert!(ended.stdout.contains("m0 is a cluster") && !ended.stdout.contains("m1 stops"), "{}", ended.stderr);
-    assert!(ended.stderr.contains(&format!("New revision: {}, raised", ctl.revision())), "{}", ended.stderr);
+    assert!(ended.stderr.contains(&format!("New revision: {} or higher", ctl.revision())), "{}", ended.stderr);
 }
 
 #[test]
@@ -478,7 +479,7 @@ fn without_a_login_the_page_tells_the_log_only_while_there_is_no_leader() {
     cluster.members[1].kill();
     wait_for_no_leader(&cluster, 0);
     assert!(page().is_some_and(|page| page["archive"].is_null()));
-    assert!(ctl.fails("cluster recover --yes", "--force-new-cluster-bump-amount=").contains("m0 has the newest log"));
+    assert!(ctl.fails("cluster recover --yes", "once with --force-new-cluster").contains("m0 has the newest log"));
 }
 
 #[test]

@@ -151,6 +151,7 @@ fn the_operator_can_keep_or_bump_the_revision() {
 fn a_restore_by_etcdutl_skips_unless_it_has_bumped() {
     let Some(etcdutl) = Etcd::V37.program("etcdutl") else { return };
     let (mut cluster, hash) = former(1);
+    cluster.members[0].add_flags(&["--adopt-etcd-data"]);
     for flags in ["", "--bump-revision 100 --mark-compacted"] {
         let line = restore_line(&cluster, 0, flags);
         let output = Command::new(&etcdutl).current_dir(cluster.dir()).args(line.split_whitespace()).output();

@@ -200,8 +200,9 @@ impl Stopped {
         let found = eventually("the keys", || self.cluster.client(0).range(get_all()));
         self.cluster.members[0].kill();
         let revision = found.header.expect("a header").revision;
-        assert!(revision > self.revision && report["new_revision"] == revision, "{revision}: {report}");
-        assert!(ended.stderr.contains(&format!("New revision: {revision}, raised")), "{}", ended.stderr);
+        let least = report["new_revision"].as_i64().expect("a revision");
+        assert!((self.revision + 1..=revision).contains(&least), "{revision}: {report}");
+        assert!(ended.stderr.contains(&format!("New revision: {least}")), "{}", ended.stderr);
         (report, found.kvs)
     }
 
