@@ -125,7 +125,7 @@ pub fn save(cluster: &Cluster) -> PathBuf {
     path
 }
 
-/// Restores a snapshot into the data directory of the single member, with the server's own tool.
+/// Restores a snapshot into the data directory of the single member, with the server's own tool. Keeps the revision.
 pub fn restore(cluster: &Cluster, file: &Path) {
     let member = &cluster.members[0];
     let mut command = match cluster.kind {
@@ -138,6 +138,7 @@ pub fn restore(cluster: &Cluster, file: &Path) {
     let peer = member.peer_url();
     command.env("ETCDCTL_API", "3").args(["snapshot", "restore"]).arg(file).arg("--data-dir").arg(&member.data_dir);
     command.args(["--name", &member.name, "--initial-cluster", &format!("{}={peer}", member.name)]);
+    command.args((cluster.kind == Kind::Lockstepd).then_some("--keep-revision"));
     let said = ok(command.args(["--initial-advertise-peer-urls", &peer]));
     if cluster.kind == Kind::Lockstepd {
         let lines: Vec<serde_json::Value> =
@@ -510,12 +511,13 @@ fn what_raises_the_revision_raises_the_term() {
             assert!(restore.output().expect("it runs").status.success());
         }
         next.start_all();
-        let millions = |cluster: &Cluster| cluster.status(0).header.expect("a header").raft_term / 1_000_000;
-        assert_eq!(millions(&next), 1, "{size} members");
+        let term = |cluster: &Cluster| cluster.status(0).header.expect("a header").raft_term;
+        let restored = term(&next);
+        assert!(restored >= 1_000_002, "{size} members");
         next.members.iter_mut().for_each(|member| member.kill());
-        next.members[0].add_flags(&["--force-new-cluster", "--force-new-cluster-bump-amount=1000000"]);
+        next.members[0].add_flags(&["--force-new-cluster", "--force-new-cluster-bump-amount=50000000000000"]);
         next.members[0].restart();
-        assert_eq!(millions(&next), 2, "{size} members");
+        assert!(term(&next) > restored.max(50_000_000_000_000), "{size} members");
     }
 }
 
@@ -530,7 +532,7 @@ fn a_whole_cluster_is_restored_at_once() {
     let output = next.dir().join("out");
     let run = || {
         let mut command = Command::new(lockstepctl());
-        command.args(["cluster", "restore"]).arg(&file).arg("--output").arg(&output);
+        command.args(["cluster", "restore", "--keep-revision"]).arg(&file).arg("--output").arg(&output);
         command.args(["--initial-cluster", &initial.join(","), "--initial-cluster-token", "again"]);
         command.output().expect("it runs")
     };
@@ -580,7 +582,7 @@ fn members_that_join_a_restored_cluster_receive_its_data() {
         let initial: Vec<String> = next.members.iter().map(|m| format!("{}={}", m.name, m.peer_url())).collect();
         let output = next.dir().join("out");
         let mut command = Command::new(lockstepctl());
-        command.args(["cluster", "restore"]).arg(&file).arg("--output").arg(&output);
+        command.args(["cluster", "restore", "--keep-revision"]).arg(&file).arg("--output").arg(&output);
         let token = next.dir().file_name().expect("its members' token");
         ok(command.args(["--initial-cluster", &initial.join(","), "--initial-cluster-token"]).arg(token));
         // The last of three initial members does not get its restored directory, and starts with an empty one.
@@ -601,7 +603,7 @@ fn members_that_join_a_restored_cluster_receive_its_data() {
 }
 
 #[test]
-fn commands_that_read_a_damaged_snapshot_warn() {
+fn commands_that_read_a_damaged_snapshot_fail() {
     let cluster = Cluster::lockstep(1, &[]);
     let (ctl, path) = (Ctl::of(&cluster), cluster.dir().join("saved.db"));
     cluster.set(0, "k", "a value");
@@ -610,11 +612,16 @@ fn commands_that_read_a_damaged_snapshot_warn() {
     let mut flipped = sound.clone();
     flipped[sound.windows(7).position(|bytes| bytes == b"a value").expect("the value")] ^= 1;
     let cut = |bytes| &sound[..sound.len() - bytes];
-    for (content, warns) in [(cut(0), false), (cut(32), false), (cut(1), true), (&flipped[..], true)] {
+    for (content, is_damaged) in [(cut(0), false), (cut(32), false), (cut(1), true), (&flipped[..], true)] {
         std::fs::write(&path, content).expect("a file");
         for command in ["snapshot status", "hashkv", "du --snapshot"] {
             let ended = ctl.run(&format!("{command} {}", path.display()));
-            assert_eq!((ended.code, ended.stderr.contains("is damaged")), (Some(0), warns), "{command}");
+            assert_eq!(
+                (ended.code, ended.stderr.contains("is damaged")),
+                (Some(is_damaged.into()), is_damaged),
+                "{command}"
+            );
+            ctl.ok(&format!("{command} {} --skip-hash-check", path.display()));
         }
     }
 }

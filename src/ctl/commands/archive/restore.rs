@@ -84,7 +84,6 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     let (bucket, named) = (super::open(flags, url)?, super::timeline(flags));
     let all = archive::contents(&bucket, named).map_err(failed)?;
     let plan = archive::plan_restore(&bucket, &all, named, target).map_err(failed)?;
-    let seen = restore::seen(&all);
     let _signals = Deferred::begin();
     let mut stages = Stages::default();
     let mut show = |event: Event<'_>| super::show(&mut stages, event);
@@ -92,7 +91,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     let (Restored { index, revision, new_revision }, summary) = match &file {
         None => {
             let (restored, summary) =
-                restore::to_directory(&bucket, &plan, seen, &request, &mut show).map_err(failed)?;
+                restore::to_directory(&bucket, &plan, &all, &request, &mut show).map_err(failed)?;
             (restored, Some(summary))
         }
         Some(path) => {
@@ -100,7 +99,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
             let beside = output.part().map(|part| part.parent().unwrap_or(Path::new("")).to_owned());
             let above = beside.unwrap_or_else(std::env::temp_dir);
             let restored =
-                restore::to_snapshot(&bucket, &plan, bump, (&above, output.file()), &mut show).map_err(failed)?;
+                restore::to_snapshot(&bucket, &plan, &all, bump, (&above, output.file()), &mut show).map_err(failed)?;
             say = output.info_printer();
             output.finish().map_err(failed)?;
             (restored, None)
@@ -123,15 +122,8 @@ fn run(context: &mut Context) -> Result<(), Failure> {
             say(&format!("The cluster had reached revision {}, but a gap lies before that.", newest.revision));
         }
     }
-    if let Some((_, newest)) = newest.filter(|(_, newest)| bump > 0 && new_revision <= newest.revision) {
-        say_error(&format!(
-            "Warning: clients may have seen revisions up to {}, which will be used again. Without --bump-revision, a \
-             safe one is computed.",
-            newest.revision
-        ));
-    }
     if file.is_some() && bump == 0 && !keep_revision {
-        let amount = unused_revision(seen, time::unix_ms()) - revision;
+        let amount = unused_revision(restore::seen(&all), time::unix_ms()) - revision;
         say_error(&format!(
             "Lockstep skips the revisions that clients can have seen when it starts on this file. For etcd, restore \
              the file with --bump-revision {amount} --mark-compacted."

@@ -154,10 +154,9 @@ impl Archived {
         let (_signals, mut stages) = (Deferred::begin(), Stages::default());
         let plan = self.timeline(to).plan(&self.bucket, Target::Index(to.index)).map_err(unusable)?;
         let plan = plan.ok_or_else(|| unusable(format!("the archive lacks entry {}", to.index)))?;
-        let seen = restore::seen(&self.all);
         let may_run = Cell::new(false);
         let check_lost = || check_lost().inspect_err(|_| may_run.set(true));
-        let restored = restore::to_successor(&self.bucket, &plan, seen, request, &check_lost, &mut |event| {
+        let restored = restore::to_successor(&self.bucket, &plan, &self.all, request, &check_lost, &mut |event| {
             archive::show(&mut stages, event)
         });
         restored.map_err(|why| if may_run.get() { failed(why) } else { unusable(why) })

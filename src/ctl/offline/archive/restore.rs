@@ -41,10 +41,17 @@ pub(crate) fn seen(all: &[Contents]) -> i64 {
     all.iter().map(|one| one.newest.revision).max().unwrap_or(0)
 }
 
-fn bump(store: &mut Store, amount: i64) -> Result<Restored, Error> {
+fn bump(store: &mut Store, amount: i64, plan: &Plan, all: &[Contents]) -> Result<Restored, Error> {
     let (index, revision) = (store.consistent_index(), store.revision());
     let new_revision = revision.saturating_add(amount);
     if new_revision > revision {
+        let used = all.iter().find(|one| one.timeline == plan.timeline).map_or(0, |one| one.newest.revision);
+        if new_revision <= used {
+            return Err(Error::Refused(format!(
+                "--bump-revision is too small: clients may have seen revisions up to {used}, which would be used \
+                 again. Leave out that flag and --mark-compacted, and the new cluster skips enough"
+            )));
+        }
         store.raise_revision(new_revision).map_err(store::Error::from)?;
     }
     Ok(Restored { index, revision, new_revision })
@@ -61,11 +68,11 @@ pub(crate) fn check(request: &Request) -> Result<(), Error> {
 pub(crate) fn to_directory(
     bucket: &dyn Bucket,
     plan: &Plan,
-    seen: i64,
+    all: &[Contents],
     request: &Request,
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<(Restored, Summary), Error> {
-    make_directory(bucket, plan, seen, request, None, say)
+    make_directory(bucket, plan, all, request, None, say)
 }
 
 /// Like [`to_directory`], and the new cluster tells members of the archived one to stop. So the directory is kept
@@ -73,23 +80,24 @@ pub(crate) fn to_directory(
 pub(crate) fn to_successor(
     bucket: &dyn Bucket,
     plan: &Plan,
-    seen: i64,
+    all: &[Contents],
     request: &Request,
     check_lost: CheckLost<'_>,
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<(Restored, Summary), Error> {
-    make_directory(bucket, plan, seen, request, Some(check_lost), say)
+    make_directory(bucket, plan, all, request, Some(check_lost), say)
 }
 
 /// Writes a snapshot in etcd's format. The store is rebuilt in a temporary folder in `above`.
 pub(crate) fn to_snapshot(
     bucket: &dyn Bucket,
     plan: &Plan,
+    all: &[Contents],
     bump_revision: i64,
     (above, out): (&Path, impl Write),
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<Restored, Error> {
-    let change = |store: &mut Store| Ok::<_, Error>((bump(store, bump_revision)?, alarms::disarm(store)?));
+    let change = |store: &mut Store| Ok::<_, Error>((bump(store, bump_revision, plan, all)?, alarms::disarm(store)?));
     let ((restored, notes), (mut store, _backend)) =
         rebuild_temporarily(bucket, plan, above, say, |replay| replay.change(change))?;
     notes.iter().for_each(|note| say(Event::Note(note)));
@@ -103,7 +111,7 @@ pub(crate) fn to_snapshot(
 fn make_directory(
     bucket: &dyn Bucket,
     plan: &Plan,
-    seen: i64,
+    all: &[Contents],
     request: &Request,
     check_lost: Option<CheckLost<'_>>,
     say: &mut dyn FnMut(Event<'_>),
@@ -115,7 +123,7 @@ fn make_directory(
     let replaced = check_lost.map(|_| history()).transpose()?;
     let unfinished = Unfinished::begin(&request.data_dir, request.wal_dir.as_deref())?;
     let new_cluster = |store: &mut Store| {
-        let (restored, notes) = (bump(store, request.bump_revision)?, alarms::disarm(store)?);
+        let (restored, notes) = (bump(store, request.bump_revision, plan, all)?, alarms::disarm(store)?);
         // The `lockstepctl` of 0.3.0 keeps alarms, which is another state.
         let disarmed = if notes.is_empty() { "" } else { "/disarmed" };
         let state = format!("/{:x}/{}/{}{disarmed}", plan.timeline.id, restored.index, restored.new_revision);
@@ -123,7 +131,7 @@ fn make_directory(
         // The index goes on, so that the store can stay where it is.
         ending.start.index = ending.start.index.max(restored.index + 1);
         let former = Membership::load(store).map_err(store::Error::from)?;
-        let skip = request.plan(restored.revision, seen);
+        let skip = request.plan(restored.revision, seen(all));
         store::revise(store, &Loaded::default(), &mut ending.keep(0, skip))?;
         if let Some(history) = replaced {
             // Members of an etcd or an earlier release tell no history. The former cluster may have replaced others.

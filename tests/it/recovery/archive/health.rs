@@ -116,7 +116,7 @@ fn a_time_is_restored_only_if_the_archive_vouches_for_it() {
 
 #[test]
 fn an_emptied_member_shows_a_gap_and_no_restore_skips_its_writes() {
-    let (mut archived, s3) = Archived::in_mock(&[]);
+    let (mut archived, s3) = Archived::in_mock(&["--bootstrap-beside-archive"]);
     let old = archived.archive_value("old");
     archived.lose_all();
     deny_uploads(&s3, "/parts/");

@@ -74,7 +74,8 @@ fn a_restored_cluster_uses_no_revision_twice_and_begins_a_timeline() {
     archived.restore("");
     assert!(ctl.revision() > old + 86_400 * 100_000, "a day of writes");
     assert_eq!(ctl.ok("get --prefix --print-value-only a"), "1\n");
-    ctl.fails(&format!("get a --rev {old}"), "has been compacted");
+    assert_eq!(ctl.ok(&format!("get a --rev {old}")), "a\n1\n");
+    ctl.fails(&format!("get a --rev {}", old + 1), "has been compacted");
     ctl.ok("put c 3");
     let new = archived.wait();
     assert_eq!(archived.ranges().len(), 2);
@@ -107,11 +108,9 @@ fn a_second_restore_passes_the_revisions_of_one_that_had_no_archive() {
         for member in &mut archived.cluster.members {
             member.args_mut().retain(|flag| !flag.starts_with("--archive-"));
         }
-        for (round, target) in ["", "--to-revision 2", ""].into_iter().enumerate() {
+        for (round, target) in ["", "--to-revision 2", "--again"].into_iter().enumerate() {
             archived.lose_all();
-            let again = if count > 1 && round > 0 { "--again" } else { "" };
-            let first = ctl.run(&archived.restore_of(0, &format!("{target} {again}")));
-            assert_eq!(first.stderr.contains("--again"), count > 1 && round == 0, "{}", first.stderr);
+            let first = ctl.run(&archived.restore_of(0, target));
             if let Some((_, same)) = first.stdout.split_once("These flags restore it: ") {
                 ctl.ok(&archived.restore_of(1, same));
             }
@@ -254,17 +253,14 @@ fn a_missing_or_damaged_object_is_named_and_nothing_is_left_behind() {
         ("--to-time 2020-01-01T00:00:00Z", "cannot be restored"),
         ("--to-time 14:30", "has no date"),
         ("--to-time 1s␣ago --to-revision 2", "exclude each other"),
-        ("--again --keep-revision", "exclude each other"),
+        ("--bump-revision 1 --mark-compacted --keep-revision", "exclude each other"),
+        ("--to-revision 2 --bump-revision 2 --mark-compacted", "revisions up to 4, which would be used"),
         ("--timeline 7", "has no timeline 7"),
         ("--name other", "initial cluster"),
         ("--data-dir archive", "name a new directory"),
     ] {
         ctl.fails(&format!("archive restore {url} {flags}"), says);
     }
-    let small = "--to-revision 2 --bump-revision 1 --mark-compacted --output /dev/null";
-    assert!(
-        ctl.run(&format!("archive restore {url} {small}")).stderr.contains("revisions up to 4, which will be used")
-    );
     ctl.fails(&format!("archive status {url}/none"), "there is no archive at this URL");
 }
 
