@@ -1,8 +1,9 @@
 //! Makes the destination equal to the source, as far as that destroys no writes of others.
 //!
-//! The first comparison overwrites whatever differs. Any later one changes and deletes only the mirror's own keys, since
-//! clients may have moved to the destination. A key that such a client has written stays. The mirror *holds*, and copies
-//! nothing more, if the source changes that key, or if a restore would take the rest of the clients' data with it.
+//! The first comparison overwrites whatever differs. Any later one changes and deletes only the mirror's own keys,
+//! since clients may have moved to the destination. A key that such a client has written stays. The mirror *holds*, and
+//! copies nothing more, if the source changes that key, or if a restore would take the rest of the clients' data with
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +39,7 @@ impl Mirror {
         // Otherwise another client may have deleted the key.
         let adds_all = is_anew || ledger().is_alone(self.destination.revision());
         let mirrored = RangeRequest { revision: self.next - 1, count_only: true, ..self.source.all() };
-        let is_readable = self.next > 1 && self.source.range(mirrored).is_ok();
+        let is_readable = self.next > 1 && !self.is_next_compacted && self.source.range(mirrored).is_ok();
         if !is_first && !is_readable && self.destination.is_blind.get() {
             return Err(failed(
                 "the mirror may have missed deletions, and cannot find their keys: let --dest-user read the copy, and \

@@ -40,7 +40,8 @@ impl Mirror {
     /// Follows the source until a comparison is necessary, and returns the reason.
     pub(super) fn follow(&mut self) -> Result<String, Failure> {
         loop {
-            if !self.watch()? {
+            self.is_next_compacted = !self.watch()?;
+            if self.is_next_compacted {
                 return Ok(format!("the source has compacted revision {}", self.next));
             }
             self.source.header()?;

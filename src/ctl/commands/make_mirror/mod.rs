@@ -91,6 +91,8 @@ struct Mirror {
     next: i64,
     /// Whether a comparison has found that the source has probably lost its data. New keys do not disprove that.
     was_wiped: bool,
+    /// No watch can begin at `next`. After a skip, the revision before it is still readable.
+    is_next_compacted: bool,
 }
 
 #[derive(Default)]
@@ -123,6 +125,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         plan,
         progress: Arc::default(),
         was_wiped: false,
+        is_next_compacted: false,
     };
     if mirror.plan.only_checks {
         return mirror.connect().and_then(|()| mirror.check());
@@ -249,8 +252,8 @@ impl Mirror {
         self.progress.resume_at(0);
         loop {
             say_error(&format!(
-                "Warning: {why}, so nothing is copied. If clients have moved there, stop the mirror. Otherwise start it \
-                 again without --rev, which overwrites their keys."
+                "Warning: {why}, so nothing is copied. If clients have moved there, stop the mirror. Otherwise start \
+                 it again without --rev, which overwrites their keys."
             ));
             block_on(async { sleep(PRINT_INTERVAL).await });
         }

@@ -159,6 +159,8 @@ fn check(scripts: &[&str]) {
 fn a_restored_source_is_compared_again() {
     check(&[
         "save; start --prune; put a 2; put c 1; equal; restore; equal; put d 1; equal",
+        // The restore loses nothing, so the watch resumes at the first skipped revision.
+        "start; put c 1; equal; save; restore; put d 1; del a; equal",
         // The new history has overtaken the old one, which ended with a put or with a deletion.
         "save; start --prune; put c 1; equal; pause; restore; put d 1; put e 1; resume; equal",
         "save; start; equal; del a; equal; pause; restore; put d 1; put e 1; resume; equal",
