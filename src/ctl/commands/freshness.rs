@@ -31,9 +31,12 @@ pub(super) async fn examine(client: &Client) -> Result<Freshness, String> {
     let others = join_all(urls.iter().map(|url| probe::status(&settings, url))).await;
     // The member is asked last, so that writes which arrive meanwhile do not count as lag.
     let own = probe::status(&settings, url).await.unwrap_or_default();
-    let alarm = format!("memberID:{} alarm:CORRUPT", own.header.unwrap_or_default().member_id);
-    if own.errors.iter().any(|error| error.trim() == alarm) {
+    let has_alarm = |id: u64| own.errors.iter().any(|error| error.trim() == format!("memberID:{id} alarm:CORRUPT"));
+    if has_alarm(own.header.unwrap_or_default().member_id) {
         return Err(format!("the member at {url} has a CORRUPT alarm. Save the snapshot at another member"));
+    }
+    if has_alarm(0) {
+        return Err("the members have different data, and a CORRUPT alarm. Run `lockstepctl doctor`".to_owned());
     }
     let lead = |(other, status): (&&String, &Result<StatusResponse, String>)| {
         let lead = lead_over(status.as_ref().ok()?, &own)?;

@@ -39,10 +39,11 @@ impl Keep for Noting {
     }
 }
 
+/// An alarm for the member 0 says that no majority shows whose data is right.
 pub(super) fn is_corrupt(store: &Store, member_id: u64) -> bool {
-    let alarm = AlarmMember { member_id, alarm: AlarmType::Corrupt.into() };
+    let alarms = [member_id, 0].map(|member_id| AlarmMember { member_id, alarm: AlarmType::Corrupt.into() });
     let all = store.bucket_scan(Bucket::Alarm).unwrap_or_default();
-    all.iter().any(|(key, _)| AlarmMember::decode(&key[..]).is_ok_and(|raised| raised == alarm))
+    all.iter().any(|(key, _)| AlarmMember::decode(&key[..]).is_ok_and(|raised| alarms.contains(&raised)))
 }
 
 /// Removes all alarms, and returns a note about each.

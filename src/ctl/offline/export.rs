@@ -201,6 +201,12 @@ impl Source {
             )));
         }
         let looked = stopped.store()?;
+        if let Some(why) = looked.files.as_ref().and_then(|files| files.divergence()) {
+            return Err(Error::Refused(format!(
+                "this member has other data than its cluster, which etcd would serve ({why}): replace the member, or \
+                 delete member/diverged.json to export its data anyway"
+            )));
+        }
         let (wal, log) = stopped.log()?;
         stopped.check(&looked.store, &log)?;
         Ok(Source { looked, wal, log, _stopped: stopped })

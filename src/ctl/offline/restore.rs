@@ -23,7 +23,7 @@ use std::thread;
 use lockstep_core::interop::snapshot;
 use lockstep_core::interop::store::{self, Everything};
 use lockstep_core::member::boot;
-use lockstep_core::member::membership::{Member, Membership};
+use lockstep_core::member::membership::Member;
 use lockstep_core::member::skip::Plan;
 use lockstep_core::member::summary::Summary;
 use lockstep_core::mvcc::{self, Store};
@@ -237,13 +237,11 @@ fn has_log(dir: &Path) -> bool {
 /// What the files of a member say against its data.
 fn why_unsound(looked: &Looked) -> Option<&'static str> {
     let files = looked.files.as_ref()?;
-    let owner = Wal::owner(&*files.wal_disk, &files.wal_dir).ok().map(|owner| owner.member_id);
-    let id = owner.or_else(|| Some(files.peers()?.member_id))?;
-    // A voter stops before it applies an entry of the other history.
-    let is_voter = Membership::load(&looked.store).is_ok_and(|all| all.voters().any(|voter| voter.id == id));
-    if files.divergence().is_some() && !is_voter {
-        return Some("this replica stopped because its data differs from the voters', so it may mix two histories");
+    if files.divergence().is_some() {
+        return Some("this member stopped because its data differs from the voters', so it may mix two histories");
     }
+    let owner = Wal::owner(&*files.wal_disk, &files.wal_dir).ok().map(|owner| owner.member_id);
+    let id = owner.or_else(|| Some(files.peers()?.member_id)).unwrap_or(0);
     alarms::is_corrupt(&looked.store, id).then_some("this member has a CORRUPT alarm")
 }
 

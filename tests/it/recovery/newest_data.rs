@@ -92,7 +92,7 @@ fn a_store_is_restored_with_its_log() {
 }
 
 #[test]
-fn a_replica_whose_data_differs_is_not_restored() {
+fn a_member_whose_data_differs_is_not_restored() {
     let mut cluster = sites(1, 1, &[]);
     cluster.members.iter_mut().rev().for_each(|member| _ = member.terminate());
     restored(&cluster, "m1.etcd").expect("a sound replica");
@@ -100,11 +100,11 @@ fn a_replica_whose_data_differs_is_not_restored() {
         fs::write(member.data_dir.join("member/diverged.json"), "\"it differs\"").expect("a marker");
     }
     let store = "m1.etcd/member/snap/db --skip-hash-check";
-    for source in ["m1.etcd", store, &format!("{store} --skip-log")] {
+    for source in ["m0.etcd", "m1.etcd", store, &format!("{store} --skip-log")] {
         check_refusal(restored(&cluster, source), &["two histories", "salvage", "--skip-member-check"]);
         restored(&cluster, &format!("{source} --skip-member-check")).expect("the operator's choice");
     }
-    restored(&cluster, "m0.etcd").expect("a voter has one history");
+    Ctl::within(cluster.dir()).fails("export --data-dir m0.etcd --to-etcd exported", "delete member/diverged.json");
 }
 
 #[test]

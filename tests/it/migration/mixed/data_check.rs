@@ -64,6 +64,10 @@ fn two_voters_that_differ_raise_the_alarm_and_keep_their_data() {
     for (i, value) in [VALUE, OTHER].into_iter().enumerate() {
         let get = RangeRequest { key: "key".into(), ..Default::default() };
         assert_eq!(cluster.client(i).range(get).expect("a read").kvs[0].value, value);
+        let ctl =
+            crate::util::ctl::Ctl::within(cluster.dir()).with("ETCDCTL_ENDPOINTS", &cluster.members[i].client_url());
+        ctl.fails("snapshot save saved.db", "the members have different data");
+        ctl.ok("snapshot save saved.db --skip-member-check");
     }
 }
 
