@@ -44,6 +44,7 @@ mod scenarios;
 mod scripts;
 mod search;
 mod simulation;
+mod skip;
 mod stalls;
 mod stopping;
 mod v2_checker;

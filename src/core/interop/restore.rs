@@ -3,19 +3,40 @@
 //! Members, the cluster version and the position in the log belong to the old cluster. They are not kept, because
 //! the new cluster has its own.
 //!
-//! The new cluster [skips](crate::member::skip) the revisions that the old one can have used, unless the operator keeps
+//! The new cluster skips the revisions that the old one can have used, unless the operator keeps
 //! the revision or bumps it. A bump adds a given number, and compacts all revisions below the result.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::etcd::REVISIONS;
 use super::store::{Keep, Loaded, member_entry, progress};
-use crate::member::skip::{self, Plan};
-use crate::mvcc::read::Revision;
-use crate::mvcc::{Bucket, parse_row_key, row_key};
+use crate::mvcc::read::{Error, Revision};
+use crate::mvcc::{Bucket, Buckets, parse_row_key, row_key};
 
 const SCHEDULED: &[u8] = b"scheduledCompactRev";
 const FINISHED: &[u8] = b"finishedCompactRev";
+/// In the bucket `cluster`, where etcd and earlier releases ignore it.
+pub(crate) const PLAN_KEY: &[u8] = b"lockstepSkip";
+
+/// What a history that has not served yet does about its revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Plan {
+    /// The operator has chosen the revision.
+    Keep,
+    /// The histories are the same up to the revision `after`, and a former one is known to have reached `seen`.
+    Skip { after: i64, seen: i64 },
+}
+
+impl Plan {
+    pub fn load(store: &impl Buckets) -> Result<Option<Plan>, Error> {
+        Ok(store.entry(Bucket::Cluster, PLAN_KEY)?.and_then(|row| serde_json::from_slice(&row).ok()))
+    }
+
+    pub fn to_row(self) -> Vec<u8> {
+        serde_json::to_vec(&self).expect("numbers")
+    }
+}
 
 /// Selects what a new cluster takes over from a snapshot, and adds the new cluster's own entries. It is passed to
 /// [`load`](super::store::load) or [`copy`](super::store::copy).
@@ -75,7 +96,7 @@ impl Keep for NewCluster {
             Plan::Skip { after: 0, seen } => Plan::Skip { after: self.revisions(loaded).0.max(1), seen },
             plan => plan,
         });
-        entries.extend(plan.map(|plan| (Bucket::Cluster, Bytes::from_static(skip::KEY), plan.to_row().into())));
+        entries.extend(plan.map(|plan| (Bucket::Cluster, Bytes::from_static(PLAN_KEY), plan.to_row().into())));
         if self.bump_revision > 0 {
             let main = self.revisions(loaded).1;
             let place = row_key(Revision { main, sub: 0 });

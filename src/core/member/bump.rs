@@ -2,8 +2,8 @@
 //!
 //! The operator's amount takes the place of the [skip](super::skip), and all older revisions are compacted.
 //!
-//! The term rises at least to the new revision, also after a restore with `--bump-revision`: Patroni refuses a member whose term
-//! is lower than one that it has seen under the same cluster ID.
+//! The term rises at least to the new revision, also after a restore with `--bump-revision`: Patroni refuses a member
+//! whose term is lower than one that it has seen under the same cluster ID.
 //!
 //! No entry describes the change. So the log is cut off first: members that join get a snapshot, and an archive begins
 //! a new timeline. A crash at any point leaves a member that is consistent, with or without the new revision.
@@ -44,7 +44,7 @@ pub fn raise_revision(booted: Booted, amount: i64) -> Result<i64, Error> {
     wal.sync()?;
     let mut store = applier.into_store();
     store.raise_revision(revision)?;
-    store.bucket_delete(Bucket::Cluster, super::skip::KEY);
+    store.bucket_delete(Bucket::Cluster, crate::interop::restore::PLAN_KEY);
     if let Some(batch) = store.seal() {
         backend.commit(&batch)?;
     }

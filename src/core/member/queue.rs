@@ -234,7 +234,8 @@ impl Attempts {
         self.open.insert(id);
     }
 
-    /// Takes a reply of consensus or apply, at any time. Returns the revision of the key if this attempt has created it.
+    /// Takes a reply of consensus or apply, at any time. Returns the revision of the key if this attempt has created
+    /// it.
     pub fn answered(&mut self, id: u64, result: &Result<Response, EtcdError>) -> Option<i64> {
         // Consensus gives up a doubtful proposal with a timeout.
         if *result == Err(EtcdError::Timeout) || !self.open.remove(&id) {

@@ -8,15 +8,14 @@
 //! An etcd or an earlier release cannot apply that entry, so its publication ends the plan.
 
 use lockstep_proto::etcdserverpb::{Announcement, InternalRaftRequest, RevisionSkip};
-use serde::{Deserialize, Serialize};
 
 use super::membership::Membership;
 use super::membership::generation::Generation;
+use crate::interop::restore::PLAN_KEY;
+pub use crate::interop::restore::Plan;
 use crate::mvcc::read::{Error, Read, Revision};
-use crate::mvcc::{Bucket, Buckets, Store, View};
+use crate::mvcc::{Bucket, Store, View};
 
-/// In the bucket `cluster`, where etcd and earlier releases ignore it.
-pub const KEY: &[u8] = b"lockstepSkip";
 /// The start of 2026, in Unix time.
 pub const EPOCH_MS: u64 = 1_767_225_600_000;
 /// No cluster keeps up this rate from its start on.
@@ -28,15 +27,6 @@ const MARGIN: i64 = 10_000_000_000;
 /// How long a member waits for connected members to say which release they run.
 const PATIENCE_MS: u64 = 3_000;
 
-/// What a history that has not served yet does about its revision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Plan {
-    /// The operator has chosen the revision.
-    Keep,
-    /// The histories are the same up to the revision `after`, and a former one is known to have reached `seen`.
-    Skip { after: i64, seen: i64 },
-}
-
 /// What a member that has published itself does next.
 #[derive(Debug, PartialEq)]
 pub enum Step {
@@ -45,16 +35,6 @@ pub enum Step {
     Wait,
     /// Ask again when the request has been applied, or has taken too long.
     Propose(Box<InternalRaftRequest>),
-}
-
-impl Plan {
-    pub fn load(store: &impl Buckets) -> Result<Option<Plan>, Error> {
-        Ok(store.entry(Bucket::Cluster, KEY)?.and_then(|row| serde_json::from_slice(&row).ok()))
-    }
-
-    pub fn to_row(self) -> Vec<u8> {
-        serde_json::to_vec(&self).expect("numbers")
-    }
 }
 
 /// Whether the history is new, and has yet to skip.
@@ -98,7 +78,7 @@ pub(super) fn apply(store: &mut Store, skip: &RevisionSkip) {
     if store.revision() == skip.at {
         sometimes!("new history skipped revisions");
         store.skip(skip.first..skip.to);
-        store.bucket_delete(Bucket::Cluster, KEY);
+        store.bucket_delete(Bucket::Cluster, PLAN_KEY);
     }
 }
 
@@ -109,7 +89,7 @@ pub(super) fn plan_restored(store: &mut Store) -> Result<(), Error> {
     if Plan::load(store)?.is_none() {
         let is_bumped = view.compact_rev() == view.rev() && !has_newest_row();
         let plan = if is_bumped { Plan::Keep } else { Plan::Skip { after: view.rev(), seen: 0 } };
-        store.bucket_put(Bucket::Cluster, KEY, &plan.to_row());
+        store.bucket_put(Bucket::Cluster, PLAN_KEY, &plan.to_row());
     }
     Ok(())
 }
@@ -117,7 +97,7 @@ pub(super) fn plan_restored(store: &mut Store) -> Result<(), Error> {
 /// Applies the entry with which a force begins a history.
 pub(super) fn plan_forced(store: &mut Store) {
     if !matches!(Plan::load(store), Ok(Some(Plan::Skip { .. }))) {
-        store.bucket_put(Bucket::Cluster, KEY, &Plan::Skip { after: store.revision(), seen: 0 }.to_row());
+        store.bucket_put(Bucket::Cluster, PLAN_KEY, &Plan::Skip { after: store.revision(), seen: 0 }.to_row());
     }
 }
 
@@ -130,28 +110,6 @@ pub(super) fn settle(store: &mut Store, membership: &Membership, announcement: O
     let is_stale =
         membership.history().recovery == 0 && Generation::Skips.unknown_to_running(membership).next().is_some();
     if plan == Plan::Keep || !is_able || is_stale {
-        store.bucket_delete(Bucket::Cluster, KEY);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn revision_follows_a_usable_clock() {
-        const YEAR_MS: u64 = 365 * 86_400_000;
-        let cases = [
-            (7, EPOCH_MS + YEAR_MS, 3_153_600_000_000),
-            (3_153_600_000_007, EPOCH_MS + YEAR_MS + 1, 3_153_600_000_100),
-            (7, EPOCH_MS + 31 * YEAR_MS, 97_761_600_000_000),
-            (3_153_600_000_007, EPOCH_MS + 1, 3_163_600_000_007),
-            (7, 0, 10_000_000_007),
-            (7, EPOCH_MS + 32 * YEAR_MS, 10_000_000_007),
-            (7, u64::MAX, 10_000_000_007),
-        ];
-        for (seen, unix_ms, expected) in cases {
-            assert_eq!(unused_revision(seen, unix_ms), expected, "{seen} at {unix_ms}");
-        }
+        store.bucket_delete(Bucket::Cluster, PLAN_KEY);
     }
 }

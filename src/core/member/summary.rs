@@ -35,7 +35,10 @@ impl fmt::Display for Summary {
                 ", not raised; restart clients that have seen later ones, and Patroni if the cluster ID is unchanged"
             }
             Raised::ByAmount => ", raised; all older ones are compacted",
-            Raised::BySkip => " or higher, above all that the former cluster can have used",
+            Raised::BySkip => {
+                " or higher, above all that the former cluster can have used. If a member runs etcd or release 0.6.0, \
+                 nothing is skipped: restore with --bump-revision and --mark-compacted instead"
+            }
         };
         writeln!(f, "New revision: {}{raised}.", self.revision)?;
         let stop = if self.stops_old_members { "they stop when they reach this cluster" } else { "stop them" };

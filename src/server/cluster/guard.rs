@@ -104,8 +104,8 @@ impl GuardDriver {
     pub(crate) fn stranger_called(&self, peer: u64, theirs: &Claim) {
         if self.claim(peer).is_second_cluster(&self.node.membership(), theirs) {
             self.exclude(format!(
-                "this member has bootstrapped a second cluster on an empty data directory: member {peer:x} of its former \
-                 cluster still runs, and calls it"
+                "this member has bootstrapped a second cluster on an empty data directory: member {peer:x} of its \
+                 former cluster still runs, and calls it"
             ));
         }
     }

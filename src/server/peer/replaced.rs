@@ -1,4 +1,5 @@
-//! `POST /lockstep/replaced/MARK`: a cluster that `cluster recover` has made of an archive tells the old members to stop.
+//! `POST /lockstep/replaced/MARK`: a cluster that `cluster recover` has made of an archive tells the old members to
+//! stop.
 //!
 //! Those dial only each other, so after their return they would elect a leader, and acknowledge writes. The mark names
 //! one history, so another cluster at these URLs is not affected. An etcd or an earlier release answers 404.

@@ -115,8 +115,8 @@ impl<'a> Serving<'a> {
 
     async fn publish(&self, member: &Running) {
         let node = &member.node;
-        versions::publish(node, &self.config.name, &strings(&self.config.advertise_client_urls)).await;
-        skip::until_skipped(member).await;
+        let client_urls = strings(&self.config.advertise_client_urls);
+        skip::publish(member, versions::publish(node, &self.config.name, &client_urls)).await;
         if let Some(password) = &self.root_password {
             root::require_login(node, password).await;
         }

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use lockstep_core::member::skip::{self, Step};
+use lockstep_core::member::skip::{self, Plan, Step};
+use lockstep_core::mvcc::read::Read;
 use lockstep_host::text::time;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -15,11 +16,12 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// A proposal is lost if the leader changes. A second one is harmless.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Call this after the member's publication.
-pub(super) async fn until_skipped(Running { node, transport, .. }: &Running) {
-    let (published, before) = (Instant::now(), node.revision());
+/// Runs the member's `publication`, which can end the plan, and then the skip.
+pub(super) async fn publish(Running { node, transport, .. }: &Running, publication: impl Future<Output = ()>) {
+    let plan = Plan::load(&*node.newest(Clearance::MEMBER));
+    publication.await;
+    let published = Instant::now();
     let is_connected = |id| transport.active_since(id).is_some();
-    let mut is_planned = false;
     loop {
         let waited_ms = published.elapsed().as_millis() as u64;
         let view = node.newest(Clearance::MEMBER);
@@ -38,9 +40,17 @@ pub(super) async fn until_skipped(Running { node, transport, .. }: &Running) {
                 sleep(PATIENCE).await;
             }
         }
-        is_planned = true;
     }
-    if is_planned && node.revision() > before {
-        info!(from = before, to = node.revision(), "skipped the revisions that a former cluster can have used");
+    let (Ok(Some(Plan::Skip { after, .. })), view) = (plan, node.newest(Clearance::MEMBER)) else { return };
+    match view.skipped().pop().filter(|skipped| skipped.end > after) {
+        Some(skipped) => {
+            info!(from = after, to = skipped.end, "skipped the revisions that a former cluster can have used")
+        }
+        // A member that starts late cannot tell.
+        None if view.compact_rev() > after => {}
+        None => warn!(
+            "this cluster skips no revisions, because a member runs etcd or an earlier release: restart the clients \
+             that have used the former cluster"
+        ),
     }
 }

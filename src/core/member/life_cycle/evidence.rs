@@ -70,8 +70,8 @@ pub enum Cluster {
     Rival,
     /// The last process has run with the flag in a cluster of several, at the same URLs.
     Spent,
-    /// Likewise, but at other URLs, where nothing runs now, and a majority runs. The member has moved, or is a copy of a
-    /// stopped one.
+    /// Likewise, but at other URLs, where nothing runs now, and a majority runs. The member has moved, or is a copy of
+    /// a stopped one.
     SpentElsewhere,
 }
 

@@ -12,8 +12,8 @@
 //! * One has run without an identity, but the other, whose history began with one, lists it as never started. This
 //!   shows a directory of an earlier release beside a restored cluster.
 //!
-//! A second cluster has no identity until its first commit. So a member that has one [refuses](Border::refuses) a leader
-//! that claims none, unless it has voted for that leader.
+//! A second cluster has no identity until its first commit. So a member that has one [refuses](Border::refuses) a
+//! leader that claims none, unless it has voted for that leader.
 //!
 //! Until its history has a seal, a restored member keeps the peers that it has refused in `member/former.json`. It asks
 //! for no repair while it has such peers, or no entry: it must be restored again.
