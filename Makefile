@@ -56,7 +56,7 @@ endef
 .DEFAULT_GOAL := help
 # The targets share files, and cargo uses all cores anyway.
 .NOTPARALLEL:
-.PHONY: help run debug-programs build quick lint test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-kubernetes conformance-applications test-monitoring test-power fmt docs bench bench-control-plane bench-kubernetes bench-ageing bench-large bench-neighbours bench-replicas bench-sweep bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-check sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-crates test-helm check-macos proto fuzz fuzz-check audit clean
+.PHONY: help run debug-programs build quick lint test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-kubernetes conformance-applications conformance-restore test-monitoring test-power fmt docs bench bench-control-plane bench-kubernetes bench-ageing bench-large bench-neighbours bench-replicas bench-sweep bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-check sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-crates test-helm check-macos proto fuzz fuzz-check audit clean
 
 help:
 	@awk -F ':.*## ' '/^##@ / { printf "%s%s:\n", gap, substr($$0, 5); gap = "\n" } \
@@ -172,6 +172,10 @@ conformance-kubernetes: ## run a real control plane of Kubernetes on lockstepd, 
 # Not a part of CI: it installs the applications, which needs Go, Java, Maven and micromamba.
 conformance-applications: lab ## compare real applications under faults with etcd 3.7.5, about 35 minutes (ARGS="--only jetcd")
 	python3 tests/conformance/applications/run.py --lab $(LAB)/lockstep-lab --server $(LAB)/lockstepd --etcd "$(ETCD)" $(ARGS)
+
+# Not a part of CI: it needs PostgreSQL.
+conformance-restore: debug-programs ## restore a cluster twice while Patroni keeps running
+	python3 -B tests/conformance/applications/patroni_cluster.py $(BUILT)/debug/lockstepd $(BUILT)/debug/lockstepctl
 
 # Not a part of CI: it needs Debian's Prometheus, which it unpacks beside the real etcds if it is not installed.
 test-monitoring: ## load the alert rules and the dashboard into a real Prometheus (ARGS="--etcd DIR": watch etcds)

@@ -1,4 +1,7 @@
-"""Installs Patroni, and finds PostgreSQL. patroni_cluster/main.py runs two nodes of them, and crashes the primary."""
+"""Installs Patroni, and finds PostgreSQL. patroni_cluster/main.py runs two nodes of them, and crashes the primary.
+
+`patroni_cluster.py SERVER CLIENT` runs patroni_cluster/restore.py instead.
+"""
 
 import os
 import pathlib
@@ -13,10 +16,10 @@ FAULT_SECONDS = 40
 SYSTEM_PYTHON = "/usr/bin/python3"
 
 
-def install() -> list[str]:
+def command(script: str) -> list[str]:
     programs = postgresql()
     venv = kept("patroni", [SOURCES / "requirements.txt"], make_venv)
-    return [str(venv / "bin/python"), "-B", str(SOURCES / "main.py"), str(programs), str(FAULT_SECONDS)]
+    return [str(venv / "bin/python"), "-B", str(SOURCES / script), str(programs)]
 
 
 def postgresql() -> pathlib.Path:
@@ -37,9 +40,13 @@ def make_venv(folder: pathlib.Path) -> None:
 
 APPLICATION = Application(
     name="patroni",
-    install=install,
+    install=lambda: [*command("main.py"), str(FAULT_SECONDS)],
     flags=["--tls", "--users"],
     fault_seconds=FAULT_SECONDS,
     # The last renewal of the lease is up to 2 s before the crash, and a request to a silent member takes 3 s.
     figures={"demotions": 0, "no_failover": 0, "failover_seconds": 5},
 )
+
+if __name__ == "__main__":
+    words = [*command("restore.py"), *map(os.path.abspath, sys.argv[1:])]
+    os.execv(words[0], words)

@@ -21,6 +21,7 @@ from control_plane import ADDRESS, Broken, Kubeadm, Pod, attempt, run, until
 from failover import cache_fills, leader, metric, restart, watch_count, watches_survive_failovers
 from full_disk import a_full_disk_fails_no_write
 from move import ADDRESSES, ALL_ADDRESSES, Member, a_live_cluster_moves, start_control_plane
+from restore import an_api_server_follows_a_restore
 
 COUNT = 300
 PROBES = ["startupProbe", "livenessProbe", "readinessProbe"]
@@ -43,10 +44,13 @@ def run_all(checks, part, folder, logs, server, client, kubernetes, next_kubeadm
     for address in ALL_ADDRESSES:
         run(["ip", "address", "add", f"{address}/32", "dev", "lo"])
 
-    # The server may be an etcd, which has no replicas.
+    # The server may be an etcd, which has no replicas, and uses revisions again after a restore.
     if part == "replica" or (part == "all" and server.name.startswith("lockstepd")):
         files = Kubeadm(kubernetes / "kubeadm", folder / "replica", ALL_ADDRESSES)
         a_replica_is_enough(checks, files, logs, server, client, kubernetes)
+    if part == "restore" or (part == "all" and server.name.startswith("lockstepd")):
+        files = Kubeadm(kubernetes / "kubeadm", folder / "restore", ADDRESSES)
+        an_api_server_follows_a_restore(checks, files, logs, server, client, kubernetes)
     if part in ["all", "failover"]:
         files = Kubeadm(kubernetes / "kubeadm", folder / "failover", ADDRESSES)
         watches_survive_failovers(checks, files, logs, server, kubernetes)

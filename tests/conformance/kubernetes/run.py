@@ -4,7 +4,8 @@
 kubeadm writes the certificates and etcd's command line, and lockstepd runs in etcd's place with exactly this command
 line. A kube-apiserver stores its objects there, and kubectl uses it. Three real etcds move to Lockstep and back while a
 kube-apiserver runs on them, and its watches must survive 20 kills of the leader and a rolling restart. Another
-kube-apiserver works through a replica alone, and a third one beside a member whose disk is full.
+kube-apiserver works through a replica alone, a third one beside a member whose disk is full, and a fourth one runs on
+through restores.
 
     python3 tests/conformance/kubernetes/run.py --server target/debug/lockstepd --client target/debug/lockstepctl
 
@@ -16,7 +17,7 @@ The failovers alone take about three minutes, and need no build with the program
     micromamba create -p DIR -c conda-forge kubernetes-server kubernetes-client
     python3 tests/conformance/kubernetes/run.py --only failover --kubernetes DIR/bin
 
-`--only replica` and `--only full-disk` need no build either.
+`--only replica`, `--only full-disk` and `--only restore` need no build either.
 
 Everything runs in namespaces of its own. The only network interface there is the loopback device, so the fixed ports
 of Kubernetes are free, and nothing reaches another machine. All processes end with the script.
@@ -53,7 +54,7 @@ def main():
     parser.add_argument("--out", default=str(ROOT / "target/kubernetes"), help="where the logs go")
     parser.add_argument("--kubernetes", type=pathlib.Path, metavar="DIR",
                         help=f"has {', '.join(PROGRAMS)}, which then are not built")
-    parser.add_argument("--only", choices=["failover", "full-disk", "replica"], help="run only this part")
+    parser.add_argument("--only", choices=["failover", "full-disk", "replica", "restore"], help="run only this part")
     args = parser.parse_args()
 
     build = "build it with `cargo build --workspace --bins`"

@@ -25,7 +25,7 @@ import sys
 import tempfile
 import time
 import urllib.parse
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import psutil
@@ -152,28 +152,35 @@ def main() -> None:
     programs, *numbers, result = sys.argv[1:]
     fault_seconds, target, fault_at, until = map(int, numbers)
     member = os.environ["ETCDCTL_ENDPOINTS"].split(",")[target - 1]
+    with (tempfile.TemporaryDirectory(prefix="lockstep-patroni-", dir=memory_folder()) as name, reserved(4) as ports,
+          running() as nodes):
+        folder = pathlib.Path(name)
+        etcd = prepare(folder, member)
+        nodes.append(Node("first", folder, programs, etcd, ports[:2]))
+        nodes.append(Node("second", folder, programs, etcd, ports[2:]))
+        wait_for("a standby", nodes, lambda: any("and following a leader" in node.logged() for node in nodes))
+        wait_for("replication", nodes, lambda: any(node.ask(STREAMING_STANDBYS) for node in nodes))
+        wait_for(f"both nodes to use {member}", nodes, lambda: all(node.uses(member) for node in nodes))
+        print("ready", flush=True)
+        figures = observe(nodes, fault_at + CRASH_AFTER_SECONDS, fault_at + fault_seconds, until)
+    pathlib.Path(result).write_text(json.dumps(figures))
+
+
+@contextlib.contextmanager
+def running() -> Iterator[list[Node]]:
+    """A list for the nodes. They end with the block, and so do all other child processes."""
     # Patroni detaches PostgreSQL. This keeps it among our descendants.
     LIBC.prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by SIGTERM"))
-    with tempfile.TemporaryDirectory(prefix="lockstep-patroni-", dir=memory_folder()) as name, reserved(4) as ports:
-        folder = pathlib.Path(name)
-        etcd = prepare(folder, member)
-        nodes: list[Node] = []
-        try:
-            nodes.append(Node("first", folder, programs, etcd, ports[:2]))
-            nodes.append(Node("second", folder, programs, etcd, ports[2:]))
-            wait_for("a standby", nodes, lambda: any("and following a leader" in node.logged() for node in nodes))
-            wait_for("replication", nodes, lambda: any(node.ask(STREAMING_STANDBYS) for node in nodes))
-            wait_for(f"both nodes to use {member}", nodes, lambda: all(node.uses(member) for node in nodes))
-            print("ready", flush=True)
-            figures = observe(nodes, fault_at + CRASH_AFTER_SECONDS, fault_at + fault_seconds, until)
-        finally:
-            for node in nodes:
-                node.crash()
-            while descendants := psutil.Process().children(recursive=True):
-                kill(descendants)
-                psutil.wait_procs(descendants, timeout=1)
-    pathlib.Path(result).write_text(json.dumps(figures))
+    nodes: list[Node] = []
+    try:
+        yield nodes
+    finally:
+        for node in nodes:
+            node.crash()
+        while descendants := psutil.Process().children(recursive=True):
+            kill(descendants)
+            psutil.wait_procs(descendants, timeout=1)
 
 
 def memory_folder() -> str | None:
@@ -193,14 +200,19 @@ def account() -> dict[str, Any]:
     return {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
 
 
-def prepare(folder: pathlib.Path, member: str) -> dict[str, Any]:
-    """Copies Patroni and the certificates to where the nodes' user can read them. Returns the section `etcd3`."""
+def copy_patroni(folder: pathlib.Path) -> None:
+    """Also gives the folder's files to the nodes' user."""
     shutil.copytree(sys.prefix, folder / "venv", symlinks=True, ignore=shutil.ignore_patterns("pip", "setuptools"))
-    files = {name: shutil.copy(os.environ[f"ETCDCTL_{name.upper()}"], str(folder / f"{name}.pem"))
-             for name in ["cacert", "cert", "key"]}
     if user := account():
         for path in [folder, *folder.rglob("*")]:
             os.chown(path, user["user"], user["group"], follow_symlinks=False)
+
+
+def prepare(folder: pathlib.Path, member: str) -> dict[str, Any]:
+    """Copies Patroni and the certificates to where the nodes' user can read them. Returns the section `etcd3`."""
+    files = {name: shutil.copy(os.environ[f"ETCDCTL_{name.upper()}"], str(folder / f"{name}.pem"))
+             for name in ["cacert", "cert", "key"]}
+    copy_patroni(folder)
     # With `hosts` alone, Patroni begins at a random member. `url` selects the first one. Patroni takes the credentials
     # from `url` at its start, and from their own settings after that.
     first = urllib.parse.urlsplit(member)
