@@ -377,6 +377,7 @@ pub(crate) const RULES: &[&str] = &[
     "judged: fleet's clone is beside its original",
     "judged: fleet's empty member is beside data",
     "judged: fleet's force flag is stale",
+    "judged: fleet's force is beside a majority",
     "judged: fleet's former member stops",
     "judged: fleet's histories meet",
     "judged: fleet's member equals its leader",
@@ -386,6 +387,7 @@ pub(crate) const RULES: &[&str] = &[
     "judged: fleet's replica serves",
     "judged: fleet's replica stays a learner",
     "judged: fleet's revision after a recovery",
+    "judged: fleet's rivals meet",
     "judged: fleet's sound majority serves",
     "judged: fleet's watch after a recovery",
 ];

@@ -89,11 +89,11 @@ fn operators_expose_careless_automation() {
     let Some(sim) = Sim::find() else { return };
     for (mutation, seed, failure) in [
         ("former-log-replayed", 16, "a restore is undone"),
-        ("salvage-mixes-histories", 49, "a salvage hides a loss"),
-        ("waiting-counts-as-dead", 110, "a read lacks an acknowledged write"),
-        ("stranger-removes", 159, "another history removes a member"),
-        ("stranger-sponsors", 214, "files are given up for another history"),
-        ("reused-term-unnoticed", 87, "a member has other data than its leader"),
+        ("salvage-mixes-histories", 117, "a salvage hides a loss"),
+        ("waiting-counts-as-dead", 182, "a read lacks an acknowledged write"),
+        ("stranger-removes", 27, "another history removes a member"),
+        ("stranger-sponsors", 63, "files are given up for another history"),
+        ("reused-term-unnoticed", 58, "a member has other data than its leader"),
     ] {
         let run = format!("run --episode operators --seed {seed}");
         succeeds(&run);

@@ -87,7 +87,7 @@ fn no_force_and_no_empty_member_overrules_a_cluster() {
         (format!("{grown}; 15s stop 2,3; 15s unforce 1; 15s crash 1; 18s force 1"), 38, " 1 acknowledges write"),
         ("3s force 1".to_owned(), 3, "cluster has a quorum"),
         (format!("{rivals}; 8s connect 2"), 8, "yields to its rival"),
-        (format!("{rivals}; 8s unforce 1; 8s stop 1; 8s connect 2; 9s start 1"), 9, "1 exits: another survivor"),
+        (format!("{rivals}; 8s unforce 1; 8s stop 1; 8s connect 2; 9s start 1"), 8, "1 exits: another survivor"),
         ("7s replica 4; 10s wipe 1,2,3".to_owned(), 10, "calls this one"),
         ("7s replica 4; 10s stop 4; 10s wipe 1,2,3".to_owned(), 38, " 1 acknowledges write"),
     ] {
@@ -220,8 +220,9 @@ fn a_fresh_restore_takes_nothing_from_the_former_cluster() {
 /// A limit of the fault model: the restore stays out, also when the forced cluster is gone.
 #[test]
 fn a_forced_cluster_stops_a_new_restore_of_its_file() {
-    let forced = "4s save 1; 4s restore 1,2,3 from 1; 9s stop 1,3; 9s force 2; 9.5s restore 1 from 1; 9.5s start 1,3; 11s unforce 2";
-    check(&format!("{forced}; 13s restore 2 from 1"), "1 exits: a recovery has left it out");
+    let forced = "4s save 1; 4s restore 1,2,3 from 1; 9s stop 1,3; 9s force 2; 11s restore 1 from 1; 11s start 1,3; \
+                  13s unforce 2";
+    check(&format!("{forced}; 15s restore 2 from 1"), "1 exits: a recovery has left it out");
 }
 
 /// The store lacks the first removals, so the second ones are appended, and then refused.
@@ -267,6 +268,7 @@ fn each_promise_of_the_manual_is_judged() {
     for (until_s, acts) in [
         (37, "7s replica 4; 9s image 1; 10s damage-store 2; 14s roll-back 1"),
         (22, "7s replica 4; 10s stop 1,2,3; 13s recover 4; 17s start 1"),
+        (8, "3s save 1; 3s restore 1,2 from 1"),
         (28, "3s image 1,2,3; 6s roll-back 1,2,3"),
         (14, "3s save 1; 3s restore 1,2,3 from 1; 7s clone 4 from 1; 12s salvage 2 from 1"),
         (16, "3s stop 2,3; 3s force 1; 5s wipe 2; 5s add 2; 12s crash 1"),

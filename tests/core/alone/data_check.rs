@@ -1,6 +1,7 @@
 //! The comparison of the data, on members with real stores. They lag, compact, restart and are down, and some began
 //! with an older copy, or another one. A member stops only if a majority of the voters shares other data, and the alarm
-//! comes only if two copies differ. Once all run, each outvoted member stops, and the alarm comes only without a majority.
+//! comes only if two copies differ. Once all run, each outvoted member stops, and the alarm comes only without a
+//! majority.
 
 use std::sync::Arc;
 

@@ -94,6 +94,8 @@ fn the_v2_proxy_and_the_check_of_an_import_notice_it() {
     other.terminate();
     other.switch_to(Kind::Lockstepd, &data_dir);
     other.args_mut().extend([format!("--initial-cluster={}", initial[0]), "--election-timeout=500".to_owned()]);
+    // Otherwise it would listen first, and refuse to start beside its callers.
+    other.add_flags(&["--unsafe-no-fsync"]);
     other.restart();
     let ctl = Ctl::within(cluster.dir()).with("ETCDCTL_ENDPOINTS", &cluster.members[1].client_url());
     let said = ctl.run("import --check").stdout;

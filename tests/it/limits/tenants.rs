@@ -127,7 +127,7 @@ fn tenants_survive_a_restore_and_etcd_takes_their_data() {
     }
 
     ctl.ok("tenant set shop --weight 2");
-    member.kill();
+    member.terminate();
     let Some(etcdutl) = Etcd::V37.program("etcdutl") else { return };
     ctl.ok("export --data-dir restored --to-etcd exported");
     let args: Vec<&str> = restore.split(' ').chain(["--data-dir=by-etcd"]).collect();

@@ -190,7 +190,8 @@ fn a_restore_if_needed_leaves_a_member_and_a_running_cluster_alone() {
     };
     assert!(beside("log", &url).stdout.starts_with("Nothing to restore: a member of a cluster answers at"));
     assert!(beside("empty", &format!("{url}-none")).code == Some(1) && note.exists());
-    let said = beside("empty", &url).stderr;
+    assert!(beside("empty", &url).stderr.contains("--accept-loss") && note.exists());
+    let said = beside("empty", &format!("{url} --accept-loss")).stderr;
     assert!(said.contains("left/damaged is kept") && said.contains("New cluster: ID"), "{said}");
     assert!(aside.exists() && !note.exists() && restore("left").ends_with("has a member.\n"));
 }

@@ -436,7 +436,8 @@ fn of_the_backups_from_before_a_restore_only_the_restored_one_is_used() {
     ));
     cluster.members[0].switch_to(Kind::Lockstepd, &restored);
     cluster.members[0].restart();
-    // The new log repeats the index and the term of both backups.
+    ctl.ok("snapshot save own.db");
+    // The new log repeats the index of both earlier backups.
     (0..20).for_each(|nth| cluster.set(0, format!("later{nth}"), ""));
     ctl.fails("salvage --data-dir restored --output new", "is in use by a running server");
     let (kvs, revision) = (cluster.client(0).range(get_all()).expect("the keys").kvs, ctl.revision());
@@ -452,7 +453,7 @@ fn of_the_backups_from_before_a_restore_only_the_restored_one_is_used() {
 
     // Earlier releases note no history.
     no_store.0.retain(|path, _| !path.ends_with("history.json"));
-    let (report, _) = member.salvage(&no_store, "--backup backup.db");
+    let (report, _) = member.salvage(&no_store, "--backup own.db");
     assert!(report["complete"] == false && report["decided"]["unproven_copy"] == "backup", "{report}");
 }
 

@@ -196,7 +196,7 @@ fn the_store_of_a_stopped_member_is_restored() {
             let status = |file: &str| run("lockstepctl", &["snapshot", "status", file, "-w", format]);
             assert_eq!(status(file), status(&saved), "{file}");
         }
-        restore(file, &made, &["--skip-hash-check"]).expect("a restore");
+        restore(file, &made, &["--skip-hash-check", "--keep-revision"]).expect("a restore");
         assert!(files(&data_dir) == whole, "what is restored from stays as it was");
         let lost = data_dir.with_extension("lost");
         fs::rename(&data_dir, &lost).expect("a folder");

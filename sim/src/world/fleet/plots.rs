@@ -47,7 +47,8 @@ const PLOTS: &[&str] = &[
     "0 isolate A; 2000 force A; 0 stop B,C; 2000 unforce|- A; 0 connect A; 0 unmount|wipe b; 0 add|start b; \
      5000 mount b; 0..3000 start B,C",
     "0 isolate A; 2000 stop B,C; 0 force A; 0 connect A; 2000 unforce A; 0 unmount B,C; 0 start B,C; 9000 mount b",
-    "0 stop|stop|- B,C; 0 force A; 1500 start B,C; 500 wipe b; 0 add b; 5000 crash|unmount A; 5000 unforce A; 0 mount A",
+    "0 stop|stop|- B,C; 0 force A; 1500 start B,C; 500 wipe b; 0 add b; 5000 crash|unmount A; 5000 unforce A; \
+     0 mount A",
     // Replacements and removals that may be unable to finish.
     "3000 standby N; 2000 unmount|damage-log A; 3000 mount A",
     "0 shrink-disk A; 0 damage-log A",

@@ -110,7 +110,7 @@ fn of_two_survivors_that_are_forced_at_once_one_serves() {
     cluster.members[..2].iter_mut().for_each(Process::spawn);
     let loser = eventually("a refusal", || (0..2).find(|i| cluster.members[*i].log().contains("was forced too")));
     assert_eq!(cluster.members[loser].wait_end().code(), Some(1));
-    assert!(!cluster.members[loser].log().contains("starting local member"));
+    assert_eq!(cluster.members[loser].log().matches("starting local member").count(), 1, "it has not booted again");
     assert!(cluster.value(1 - loser, "key").is_some());
     assert_refuses(&mut cluster.members[loser], "was forced too");
 }
@@ -143,11 +143,11 @@ fn empty_voters_do_not_bootstrap_while_their_replica_calls() {
         for voter in &mut cluster.members[..voters] {
             // On a busy machine, the replica may be late.
             eventually("the refusal", || {
+                std::fs::write(&voter.log_file, "").expect("the log");
                 voter.spawn();
                 let said = || ["calls this one", "starting local"].into_iter().find(|it| voter.log().contains(it));
                 let is_refused = eventually("a decision", said) == "calls this one";
                 wipe(voter);
-                std::fs::write(&voter.log_file, "").expect("the log");
                 is_refused
             });
         }

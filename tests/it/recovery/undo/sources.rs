@@ -68,6 +68,7 @@ fn a_time_of_an_earlier_cluster_with_the_same_id_is_refused() {
     wait_archived(&cluster);
     cluster.members[0].kill();
     std::fs::remove_dir_all(&cluster.members[0].data_dir).expect("a data directory");
+    cluster.members[0].add_flags(&["--bootstrap-beside-archive"]);
     cluster.members[0].restart();
     // The new timeline begins with a snapshot, which must not have the next puts.
     wait_archived(&cluster);

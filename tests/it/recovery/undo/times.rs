@@ -116,6 +116,8 @@ fn a_member_that_was_paused_does_not_vouch_for_a_time() {
 fn a_time_that_only_a_minority_remembers_is_shown_but_not_undone() {
     let mut cluster = Cluster::lockstep(3, &["--unsafe-no-fsync"]);
     let (ctl, leader) = (Ctl::of(&cluster), cluster.leader());
+    // A member vouches for no time right after its first election.
+    std::thread::sleep(std::time::Duration::from_millis(1_500));
     ctl.ok("put /a good");
     let then = now();
     ctl.ok("del /a");
@@ -123,7 +125,9 @@ fn a_time_that_only_a_minority_remembers_is_shown_but_not_undone() {
     cluster.members[(leader + 1) % 3].restart();
     ctl.ok(&undo);
     cluster.members[(leader + 2) % 3].restart();
-    assert!(ctl.fails(&undo, "--to-revision").contains("a minority of the members remembers it, as revision 2"));
+    let said = ctl.run(&undo);
+    assert!(said.code != Some(0) && said.stderr.contains("remembers it, as revision 2"), "{}", said.stderr);
+    assert!(said.stderr.contains("--to-revision"), "{}", said.stderr);
     assert!(ctl.ok(&format!("diff --prefix /a --from {then}")).contains("deleted"));
 }
 

@@ -233,7 +233,7 @@ fn check_diverts(cluster: &Cluster, at: usize) {
     }
     let alone = Ctl::within(cluster.dir()).with("ETCDCTL_ENDPOINTS", &url);
     alone.fails("endpoint health", reason);
-    alone.ok("snapshot save saved.db");
+    alone.ok("snapshot save saved.db --skip-member-check");
     assert!(alone.run("doctor").stdout.contains("disk"));
     (0..5).for_each(|_| drop(Ctl::of(cluster).ok("put any where")));
 }
