@@ -160,6 +160,8 @@ impl Proxy {
         let body = Bytes::from(body.ok_or("http: request body too large")?);
         let mut headers = head.headers;
         HOP_HEADERS.iter().for_each(|name| drop(headers.remove(*name)));
+        // The proxy's own flags have admitted this browser.
+        [header::ORIGIN, header::ACCEPT_LANGUAGE].iter().for_each(|name| drop(headers.remove(name)));
         // These would contradict the body in the case of HTTP/2.
         headers.remove(header::CONTENT_LENGTH);
         headers.append(header::VIA, self.via.clone());

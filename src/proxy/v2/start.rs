@@ -60,8 +60,7 @@ async fn serve_until_signal(config: &Config, workers: Workers, connections: Conn
     tokio::spawn(members.clone().follow(config.proxy.refresh_interval));
     let (stop, stopping) = channel(false);
     tokio::spawn(certificates.keep_current(stopping.clone(), systemd.clone()));
-    let access = Access { origins: config.cors.clone(), hosts: config.host_whitelist.clone() };
-    let app = forward::app(members, access, config.proxy.mode == Mode::Readonly);
+    let app = forward::app(members, Access::of(config), config.proxy.mode == Mode::Readonly);
     for listener in &listeners {
         info!(host = listener.address(), "v2 proxy started listening on client requests");
     }

@@ -48,10 +48,7 @@ pub fn check(kind: Kind, text: &str) -> Result<(), String> {
         Kind::Int => parse_i64(text).map(|_| ()),
         Kind::Duration => parse_duration(text).map(|_| ()).map_err(|_| PARSE_ERROR.to_string()),
         Kind::Urls => url::parse_list(text).map(|_| ()),
-        Kind::Origins if text == "*" => Ok(()),
-        // An empty value is an error, not an empty list.
-        Kind::Origins if text.is_empty() => url::Url::parse(text).map(|_| ()),
-        Kind::Origins => url::parse_list(text).map(|_| ()),
+        Kind::Origins => origins(text).map(|_| ()),
         Kind::OneOf(values) if values.contains(&text) => Ok(()),
         Kind::OneOf(_) => Err("invalid value".to_string()),
         Kind::SomeOf(values) => match text.split(',').find(|value| !values.contains(value)) {
@@ -70,7 +67,21 @@ pub fn same(kind: Kind, a: &str, b: &str) -> bool {
         Kind::Uint | Kind::Uint32 => parse_u64(a) == parse_u64(b),
         Kind::Int => parse_i64(a) == parse_i64(b),
         Kind::Duration => parse_duration(a) == parse_duration(b),
-        Kind::Urls | Kind::Origins => a == b || (a != "*" && b != "*" && url::parse_list(a) == url::parse_list(b)),
+        Kind::Urls => url::parse_list(a) == url::parse_list(b),
+        Kind::Origins => origins(a) == origins(b),
         Kind::Text | Kind::List | Kind::OneOf(_) | Kind::SomeOf(_) | Kind::Gates | Kind::Ignored => a == b,
     }
+}
+
+/// The origins in `--cors`, as browsers send them: in lower case, and without a default port.
+pub(super) fn origins(text: &str) -> Result<std::collections::BTreeSet<String>, String> {
+    let origin = |item: &str| match ::url::Url::parse(item) {
+        _ if item == "*" => Ok(item.to_owned()),
+        Ok(page) if ["http", "https"].contains(&page.scheme()) && page.path() == "/" => {
+            Ok(page.origin().ascii_serialization())
+        }
+        // etcd's errors, and its URLs of sockets.
+        _ => url::Url::parse(item).map(|url| url.to_string()),
+    };
+    text.split(',').map(str::trim).map(origin).collect()
 }

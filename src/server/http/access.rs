@@ -1,30 +1,41 @@
 //! Middleware of all HTTP requests that are not gRPC: checks the `Host` header of requests without TLS
-//! (`--host-whitelist`, CVE-2018-5702), adds CORS headers (`--cors`), refuses websockets of web pages from other
-//! origins, and redirects paths that are not clean, such as `/v3//kv/range`.
+//! (`--host-whitelist`, CVE-2018-5702), refuses [web pages](super::browsers) unless `--cors` names
+//! them, and redirects paths that are not clean, such as `/v3//kv/range`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
+use axum::http::{HeaderValue, Method, StatusCode, Version, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use lockstep_core::member::error::EtcdError;
 
-use super::gateway::websocket::is_handshake;
 use super::{after, plain};
 use crate::auth::caller::ClientAt;
+use crate::config::Config;
 use crate::connection::limits::Account;
 use crate::node::Node;
 use crate::telemetry::audit;
 
-/// The allowed origins (`--cors`) and hosts (`--host-whitelist`). An empty set, or a set with `*`, allows
-/// everything.
+/// Who may send HTTP requests.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    pub origins: BTreeSet<String>,
-    pub hosts: BTreeSet<String>,
+    /// `--cors`: origins as browsers send them, or `*` for all.
+    pub(super) origins: BTreeSet<String>,
+    /// `--host-whitelist`. An empty set, or a set with `*`, allows all.
+    pub(super) hosts: BTreeSet<String>,
+    /// The hosts of this server's own URLs.
+    pub(super) own_hosts: BTreeSet<String>,
+}
+
+impl Access {
+    pub fn of(config: &Config) -> Access {
+        let urls = config.advertise_client_urls.iter().chain(&config.initial_advertise_peer_urls);
+        let own_hosts = urls.map(|url| url.host_port().0.to_owned()).collect();
+        Access { origins: config.cors.clone(), hosts: config.host_whitelist.clone(), own_hosts }
+    }
 }
 
 pub(super) async fn check_host(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
@@ -46,13 +57,11 @@ pub(super) async fn check_host(State(access): State<Arc<Access>>, request: Reque
 }
 
 pub(super) async fn control(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
-    let origin = access.origin(request.headers());
-    let mut response = if request.method() == Method::OPTIONS {
+    let origin = access.named_origin(request.headers());
+    let mut response = if let (None, Some(why)) = (&origin, access.refuses_page(&request)) {
+        after(request, plain(StatusCode::FORBIDDEN, why.to_owned())).await
+    } else if request.method() == Method::OPTIONS {
         after(request, StatusCode::OK.into_response()).await
-    } else if origin.is_none() && is_handshake(request.headers()) && is_foreign(request.headers()) {
-        // A browser lets every page open websockets, whatever the CORS headers say.
-        let text = "the Origin of this websocket is not in --cors\n";
-        after(request, plain(StatusCode::FORBIDDEN, text.to_owned())).await
     } else if let Some(to) = tidy_path(request.uri().path()) {
         let moved = moved(StatusCode::TEMPORARY_REDIRECT, request.method(), &to, request.uri().query());
         after(request, moved).await
@@ -83,24 +92,6 @@ pub async fn refuse_named(State(node): State<Arc<Node>>, request: Request, next:
     next.run(request).await
 }
 
-impl Access {
-    /// The value of `Access-Control-Allow-Origin`, or `None` if the request's origin is not allowed.
-    fn origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
-        if allows(&self.origins, "*") {
-            return Some(HeaderValue::from_static("*"));
-        }
-        let origin = headers.get(header::ORIGIN).cloned().unwrap_or(HeaderValue::from_static(""));
-        allows(&self.origins, origin.to_str().ok()?).then_some(origin)
-    }
-}
-
-/// Whether a request comes from a web page of another host.
-fn is_foreign(headers: &HeaderMap) -> bool {
-    let Some(origin) = headers.get(header::ORIGIN) else { return false };
-    let host = origin.to_str().ok().and_then(|origin| origin.split_once("://")).map(|(_, host)| host.as_bytes());
-    !host.is_some_and(|host| headers.get(header::HOST).is_some_and(|own| own.as_bytes().eq_ignore_ascii_case(host)))
-}
-
 fn allows(list: &BTreeSet<String>, who: &str) -> bool {
     list.is_empty() || list.contains("*") || list.contains(who)
 }
@@ -123,7 +114,7 @@ fn host_fault(request: &Request) -> Option<&'static str> {
 }
 
 /// The host that a request is for, without the port. As in Go, that of an absolute URL comes before the header.
-fn host_name(request: &Request) -> String {
+pub(super) fn host_name(request: &Request) -> String {
     let named = request.headers().get(header::HOST).and_then(|v| v.to_str().ok());
     let host = request.uri().authority().map(|a| a.as_str()).or(named).unwrap_or_default();
     without_port(host).to_owned()

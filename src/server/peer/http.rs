@@ -143,6 +143,9 @@ async fn serve_connection(shared: Arc<Shared>, accepted: Accepted) {
 async fn route(shared: Arc<Shared>, request: Request<Incoming>, remote: &str) -> Response<Answer> {
     let path = request.uri().path().to_owned();
     match path.as_str() {
+        _ if crate::http::browsers::is_of_page(request.headers()) => {
+            Answer::refuse(StatusCode::FORBIDDEN, "the peer port serves no browsers")
+        }
         "/raft" => pipeline(&shared, request, remote).await,
         lease::RENEW_PATH | lease::INTERNAL_PATH => lease::serve(&shared, request).await,
         "/raft/probing" => Answer::ok("text/plain; charset=utf-8", probe::answer().into_bytes()),

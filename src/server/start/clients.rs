@@ -60,7 +60,7 @@ impl Clients {
         workers: Workers,
         diverted: &watch::Sender<Reason>,
     ) -> Clients {
-        let apps = apps(config, ((Router::new(), None), http::guarded(waiting.for_clients(), access(config))));
+        let apps = apps(config, ((Router::new(), None), http::guarded(waiting.for_clients(), Access::of(config))));
         let max_connections = max_connections.div_ceil(apps.len());
         let options = ServeOptions { drain: DRAIN_LIMIT, ..ServeOptions::new(config, max_connections) };
         let ((serving, is_serving), (stop, stopping)) = (watch::channel(false), watch::channel(false));
@@ -143,13 +143,9 @@ pub(super) async fn divert_before_boot(repairs: &Repairs<'_>, diverted: &watch::
     }
 }
 
-pub(super) fn access(config: &Config) -> Access {
-    Access { origins: config.cors.clone(), hosts: config.host_whitelist.clone() }
-}
-
 /// The app of each kind of port, and its traffic.
 fn apps(config: &Config, ((services, direct), pages): Routes) -> Vec<(App, &'static str)> {
-    let pages = pages.fallback_service(http::guarded(Router::new().fallback(http::fallback), access(config)));
+    let pages = pages.fallback_service(http::guarded(Router::new().fallback(http::fallback), Access::of(config)));
     if config.listen_client_http_urls.is_empty() {
         return vec![(App::of_services(direct, services, pages, Pings::LimitedWithoutTls), "grpc+http")];
     }

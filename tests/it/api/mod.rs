@@ -1,5 +1,6 @@
 //! The v3 API: keys, leases, locks and watches, over gRPC, JSON and websockets.
 
+pub mod browsers;
 pub mod differential;
 pub mod gateway;
 pub mod kv;
