@@ -110,7 +110,7 @@ fn read_password(flags: &Flags, name: &str) -> Result<String, Failure> {
         // Scripts add the user of a certificate with a blank line.
         let password = not_empty(read_line().map_err(refused)?).unwrap_or_default();
         if password.is_empty() && std::io::stderr().is_terminal() {
-            say_error("Warning: the password is empty; for the user of a certificate, use `user add --no-password`");
+            say_error("Warning: the password is empty, so this user can log in only with a certificate");
         }
         return Ok(password);
     }

@@ -282,7 +282,8 @@ impl Auth {
             return Ok(format!("{prefix}.{index}"));
         }
         let (tokens, user) = (self.node.users.tokens.clone(), user.to_owned());
-        let signed = run_blocking(move || tokens.assign(&user, "", index, revision)).await;
+        let history = Some(self.node.membership().history()).filter(|history| history.is_named());
+        let signed = run_blocking(move || tokens.assign(&user, "", index, revision, history)).await;
         let signed = signed.map_err(|error| Status::internal(format!("signing did not complete: {error}")))?;
         signed.map_err(|error| Status::unknown(error.to_string()))
     }

@@ -24,6 +24,8 @@ const MAX_PERMITTED: usize = 64;
 
 pub(super) struct Rights {
     caller: Caller,
+    /// The caller has passed a check with its first identity.
+    has_passed: bool,
     /// The account of the client's connection, if there is one.
     account: Option<Account>,
     /// Leases that the user may renew, each with the [`Node::lease_changes`] before the check.
@@ -32,7 +34,7 @@ pub(super) struct Rights {
 
 impl Rights {
     pub(super) fn new(caller: Caller, account: Option<Account>) -> Rights {
-        Rights { caller, account, permitted: BTreeMap::new() }
+        Rights { caller, has_passed: false, account, permitted: BTreeMap::new() }
     }
 
     pub(super) fn who(&self) -> Who<'_> {
@@ -47,8 +49,7 @@ impl Rights {
             return Ok(());
         }
         Box::pin(self.check(node, &unknown)).await?;
-        // As for a watch, the stream continues after a change of users that leaves its user the right.
-        self.caller = node.renewed(&self.caller);
+        self.has_passed = true;
         if self.permitted.len() + unknown.len() > MAX_PERMITTED {
             self.permitted.clear();
         }
@@ -57,7 +58,10 @@ impl Rights {
     }
 
     async fn check(&self, node: &Node, leases: &[(i64, u64)]) -> Result<(), EtcdError> {
-        let (caller, account) = (&self.caller, self.account.as_ref());
+        // As for a watch, the stream continues after a change of users that leaves its user the login and the right.
+        let lasts = self.has_passed && !node.auth().has_ended_login(self.caller.identity());
+        let caller = &if lasts { node.renewed(&self.caller) } else { self.caller.clone() };
+        let account = self.account.as_ref();
         let checks = leases.iter().map(|&(id, _)| async move {
             let request = LeaseKeepAliveRequest { id };
             if id == TURN_LEASE {

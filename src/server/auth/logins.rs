@@ -54,6 +54,10 @@ impl Logins {
     pub async fn check(self: &Arc<Logins>, attempt: Attempt<'_>) -> Result<(), EtcdError> {
         let Attempt { address, user, hash, password } = attempt;
         self.admit(address, user)?;
+        // Scripts give the users of certificates an empty password.
+        if password.is_empty() {
+            return Err(EtcdError::AuthFailed);
+        }
         let code = self.known.code(user, hash, password);
         // A remembered password waits for its turn, too. Otherwise, of any number of guesses that are sent at once, the
         // right one would be answered before the others have been counted.

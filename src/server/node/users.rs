@@ -12,6 +12,7 @@ use prost::Message;
 
 use super::{Clearance, Encoded, Node};
 use crate::auth::caller::{Caller, Source};
+use crate::auth::tokens::Owner;
 use crate::auth::users::{Proof, certified, name_in_certificate, token};
 
 /// The result of [`Node::identify`], which is nearly always known at once.
@@ -47,7 +48,9 @@ impl Node {
         if by.revision < auth.revision() && self.is_still_logged_in(&auth, by) {
             by.revision = auth.revision();
         }
-        rule(&auth, by)
+        rule(&auth, by)?;
+        // etcd's rule for `root` ignores the revision, and so accepts a JWT from before a new password.
+        if auth.has_ended_login(by) { Err(EtcdError::AuthOldRevision) } else { Ok(()) }
     }
 
     /// Whether every caller passes for `root` only because this member is new, and has not served yet.
@@ -60,7 +63,7 @@ impl Node {
 
     /// Whether the caller has said who it is, if that is needed.
     pub fn require_user(&self, caller: &Caller) -> Result<(), EtcdError> {
-        let is_nobody = self.users.revision() != 0 && caller.identity().user.is_empty();
+        let is_nobody = self.users.revision() != 0 && caller.identity().is_nobody();
         if is_nobody { Err(EtcdError::UserEmpty) } else { Ok(()) }
     }
 
@@ -95,6 +98,7 @@ impl Node {
                 let owner = self.owner(token, revision).or_else(|| self.continued(caller.identity()));
                 owner.ok_or(EtcdError::InvalidAuthToken)
             }
+            _ if self.auth().has_ended_login(caller.identity()) => Err(EtcdError::InvalidAuthToken),
             Proof::Token(_) | Proof::Nothing => Ok(self.renewed(caller)),
         }
     }
@@ -165,7 +169,9 @@ impl Node {
 
     /// `revision` must be read before this call: if the token ends in between, it is too old.
     fn owner(&self, token: &str, revision: u64) -> Option<Caller> {
-        let owner = self.users.tokens.owner(token)?;
+        // A restore takes the auth revision back, so a token of the former history could pass for a new one.
+        let is_of_history = |owner: &Owner| owner.history.is_none_or(|it| !it.differs(self.membership().history()));
+        let owner = self.users.tokens.owner(token).filter(is_of_history)?;
         Some(Caller::User(owner.user, owner.revision.unwrap_or(revision)))
     }
 }

@@ -53,8 +53,8 @@ pub(super) async fn answer(api: Api, key: Vec<u8>, request: Request) -> Response
         Err(error) => Err(error),
     };
     let answered = match asked {
-        Ok(asked) => match permit(&api, &head, &key, &asked).await {
-            Ok(()) => run(&api, asked, account).await,
+        Ok(asked) => match permit(&api, &head, &key, asked.request.recursive).await {
+            Ok(()) => run(&api, asked, account, (head, key)).await,
             Err(error) => Err(error),
         },
         Err(error) => Err(error),
@@ -65,15 +65,28 @@ pub(super) async fn answer(api: Api, key: Vec<u8>, request: Request) -> Response
 }
 
 /// Fails if the user of a request may not carry it out.
-async fn permit(api: &Api, head: &Parts, key: &[u8], asked: &Asked) -> Result<(), Error> {
+async fn permit(api: &Api, head: &Parts, key: &[u8], is_recursive: bool) -> Result<(), Error> {
     let users = api.users().await?;
-    match (Client { head, api }).may_access(&users, key, asked.request.recursive).await {
+    match (Client { head, api }).may_access(&users, key, is_recursive).await {
         true => Ok(()),
         false => Err(invalid(Code::Unauthorized, "Insufficient credentials")),
     }
 }
 
-async fn run(api: &Api, asked: Asked, account: Option<Account>) -> Result<Response, Error> {
+/// Ends a watch at the first event for which its user lacks the login or the right.
+fn while_permitted(events: EventStream, api: Api, origin: (Parts, Vec<u8>), is_recursive: bool) -> EventStream {
+    let shared = Arc::new((api, origin));
+    let check = move |event| {
+        let shared = shared.clone();
+        async move {
+            let (api, (head, key)) = &*shared;
+            permit(api, head, key, is_recursive).await.map_err(|_| Lost).and(event)
+        }
+    };
+    events.then(check).boxed()
+}
+
+async fn run(api: &Api, asked: Asked, account: Option<Account>, origin: (Parts, Vec<u8>)) -> Result<Response, Error> {
     let Asked { request, has_nodes } = asked;
     let is_recursive = request.recursive;
     match &*request.method {
@@ -81,6 +94,7 @@ async fn run(api: &Api, asked: Asked, account: Option<Account>) -> Result<Respon
             let V2Request { path: key, since, stream: is_stream, .. } = request;
             let wanted = Wanted { key, is_recursive, is_stream, since };
             let Watching { index, event, events } = api.watch(wanted, account).await?;
+            let events = while_permitted(events, api.clone(), origin, is_recursive);
             Ok(succeeded(api, StatusCode::OK, index, watched(event, events, is_stream)))
         }
         "GET" | "HEAD" => {

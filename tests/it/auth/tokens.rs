@@ -74,7 +74,7 @@ fn tokens(flag: &str, dir: &Path) -> Tokens {
 }
 
 fn owner(user: &str, revision: Option<u64>) -> Option<Owner> {
-    Some(Owner { user: user.into(), revision })
+    Some(Owner { user: user.into(), revision, history: None })
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn each_signing_method_is_verified_with_its_public_key() {
         let flag = format!("jwt,sign-method={method},priv-key=DIR/{key}.key");
         let issuer = tokens(&flag, dir.path());
         assert_eq!((issuer.new_prefix(), issuer.index("a.1")), (String::new(), None));
-        let token = issuer.assign("älice", "", 7, 42).expect("a token");
+        let token = issuer.assign("älice", "", 7, 42, None).expect("a token");
         // The second time, the signature is remembered.
         for _ in 0..2 {
             assert_eq!(issuer.owner(&token), owner("älice", Some(42)), "{method}");
@@ -103,7 +103,7 @@ fn each_signing_method_is_verified_with_its_public_key() {
         for public in ["pub", "crt"] {
             let reader = tokens(&format!("jwt,sign-method={method},pub-key=DIR/{key}.{public}"), dir.path());
             assert_eq!(reader.owner(&token), owner("älice", Some(42)), "{method} with .{public}");
-            assert_eq!(reader.assign("älice", "", 7, 42), Err(AssignError::VerifyOnly));
+            assert_eq!(reader.assign("älice", "", 7, 42, None), Err(AssignError::VerifyOnly));
         }
         tokens(&format!("{flag},pub-key=DIR/{key}.pub"), dir.path());
     }
@@ -142,7 +142,7 @@ fn etcd_and_lockstep_accept_each_others_tokens_and_hashes() {
         let found = tokens.owner(answer["token"].as_str().expect("a token")).expect("an owner");
         assert_eq!(&*found.user, "root");
 
-        let token = tokens.assign("root", "", 0, found.revision.expect("a revision")).expect("a token");
+        let token = tokens.assign("root", "", 0, found.revision.expect("a revision"), None).expect("a token");
         let read = json!({ "key": "YQ==" });
         assert_eq!(post("/v3/kv/range", &token, read.clone()).0, 200, "{method}");
         assert_ne!(post("/v3/kv/range", &format!("{token}A"), read).0, 200, "{method}");
@@ -239,7 +239,7 @@ fn signed_tokens_also_need_valid_claims() {
 fn expired_jwts_are_refused() {
     let dir = keys();
     let tokens = tokens("jwt,sign-method=EdDSA,priv-key=DIR/ed25519.key,ttl=-1s", dir.path());
-    let token = tokens.assign("u", "", 0, 1).expect("a token");
+    let token = tokens.assign("u", "", 0, 1, None).expect("a token");
     assert_eq!(tokens.owner(&token), None);
 }
 
@@ -249,10 +249,10 @@ fn simple_tokens_belong_to_their_users() {
     let prefix = tokens.new_prefix();
     assert!(prefix.len() == 16 && prefix.bytes().all(|letter| letter.is_ascii_alphabetic()), "{prefix}");
     assert_ne!(prefix, tokens.new_prefix());
-    let alice = tokens.assign("alice", &prefix, 7, 1).expect("a token");
+    let alice = tokens.assign("alice", &prefix, 7, 1, None).expect("a token");
     assert_eq!(alice, format!("{prefix}.7"));
-    let bob = tokens.assign("bob", "abc", 8, 1).expect("a token");
-    let carol = tokens.assign("carol", "def", 9, 1).expect("a token");
+    let bob = tokens.assign("bob", "abc", 8, 1, None).expect("a token");
+    let carol = tokens.assign("carol", "def", 9, 1, None).expect("a token");
 
     assert_eq!(tokens.owner(&alice), owner("alice", None));
     assert_eq!(tokens.owner(&bob), owner("bob", None));
@@ -278,7 +278,7 @@ fn unused_simple_tokens_expire_and_free_their_memory() {
     // Never later than the last use of the token.
     let mut last = Instant::now();
     for index in 0..20 {
-        tokens.assign("u", "abc", index, 1).expect("a token");
+        tokens.assign("u", "abc", index, 1, None).expect("a token");
     }
     // One of them remains in use.
     let start = Instant::now();
@@ -303,7 +303,7 @@ fn a_user_with_very_many_logins_only_loses_own_tokens() {
     const MAX_TOKENS: u64 = 100_000;
     let tokens = Tokens::new(Settings::Simple, HOUR);
     for (index, user) in (0..=MAX_TOKENS).map(|index| (index, if index == 0 { "rare" } else { "busy" })) {
-        tokens.assign(user, "abc", index, 1).expect("a token");
+        tokens.assign(user, "abc", index, 1, None).expect("a token");
     }
     assert_eq!(tokens.owner("abc.0"), owner("rare", None));
     assert_eq!((tokens.owner("abc.1"), tokens.owner("abc.2")), (None, owner("busy", None)));
@@ -313,7 +313,7 @@ fn a_user_with_very_many_logins_only_loses_own_tokens() {
 #[test]
 fn without_a_kind_of_tokens_nobody_gets_one() {
     let tokens = Tokens::new(Settings::parse("").expect("a valid flag"), HOUR);
-    assert_eq!(tokens.assign("u", "abc", 1, 1), Err(AssignError::Off));
+    assert_eq!(tokens.assign("u", "abc", 1, 1, None), Err(AssignError::Off));
     assert_eq!((tokens.owner("abc.1"), tokens.index("abc.1")), (None, None));
 }
 
@@ -359,7 +359,7 @@ proptest! {
         revision in 0u64..1 << 53,
         time in 1i64..1 << 53,
     ) {
-        let claims = Claims { username, revision, expires_s: Some(time), begins_s: Some(time / 2).filter(|t| *t > 0) };
+        let claims = Claims { username, revision, expires_s: Some(time), begins_s: Some(time / 2).filter(|t| *t > 0), history: None };
         let text = format!("{}.", claims.unsigned("ES256"));
         let token = Unverified::parse(&text).expect("a token");
         prop_assert_eq!(&token.method, "ES256");

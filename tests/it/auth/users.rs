@@ -4,6 +4,7 @@ pub mod changes;
 mod decisions;
 mod denied;
 mod holes;
+mod identities;
 mod leases;
 mod locks;
 mod logins;
@@ -14,6 +15,7 @@ mod promotions;
 mod range_ends;
 mod refusals;
 mod watches;
+mod withdrawal;
 
 use std::fmt::Debug;
 

@@ -4,6 +4,7 @@
 //! member is the leader, because the tests check the responses of exactly this server.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
@@ -14,6 +15,9 @@ use lockstep::proto::etcdserverpb::lease_client::LeaseClient;
 use lockstep::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use lockstep::proto::etcdserverpb::watch_client::WatchClient;
 use lockstep::proto::etcdserverpb::*;
+use lockstep_host::client::channel::{Dialing, connect_once};
+use lockstep_host::net::dialer::Dialer;
+use lockstep_host::net::tls::{self, ClientSettings, Settings};
 use lockstep_server::wire::raw::Raw;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
@@ -50,6 +54,22 @@ impl Client {
         let endpoint = Endpoint::from_shared(url.to_owned()).expect("a URL").tcp_nodelay(true).local_address(address);
         let channel = runtime.block_on(async { endpoint.connect_lazy() });
         Client { runtime, channel, token: None }
+    }
+
+    /// Connects at once, with this certificate. Unlike the others, this client never connects again.
+    pub fn connect_as(certificate: &Settings, url: &str) -> Result<Client, String> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let tls = tls::Client::new(ClientSettings { common: certificate.clone(), ..ClientSettings::default() })?;
+        let dialing = Dialing {
+            dialer: Dialer { tls: Some(tls.into()), ..Dialer::default() },
+            is_tls: true,
+            keepalive_time: Duration::ZERO,
+            keepalive_timeout: Duration::ZERO,
+            keeps_idle_alive: false,
+            window_bytes: None,
+        };
+        let (channel, _) = runtime.block_on(connect_once(&dialing, url)).map_err(|failed| failed.error)?;
+        Ok(Client { runtime, channel, token: None })
     }
 
     /// Sends all further requests as this user.

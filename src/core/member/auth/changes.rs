@@ -261,9 +261,10 @@ impl Auth {
 pub fn check_grant(auth: &Auth, request: &AuthRoleGrantPermissionRequest) -> Result<(), String> {
     let (Some(role), Some(given)) = (auth.role(&request.name), &request.perm) else { return Ok(()) };
     let replaced = replaced(&role.key_permission, given);
-    let allows_all = |permission: &Permission| permission.perm_type() == authpb::permission::Type::Readwrite;
-    let stays = |(at, known)| Some(at) != replaced && has_same_keys(known, given) && allows_all(known);
-    if allows_all(given) || !role.key_permission.iter().enumerate().any(stays) {
+    let stays = |(at, known): (usize, &Permission)| {
+        Some(at) != replaced && has_same_keys(known, given) && known.perm_type != given.perm_type
+    };
+    if given.perm_type() == authpb::permission::Type::Readwrite || !role.key_permission.iter().enumerate().any(stays) {
         return Ok(());
     }
     Err(format!(

@@ -33,6 +33,13 @@ impl Identity<'static> {
     pub const MEMBER: Identity<'static> = Identity { user: ROOT, revision: Identity::LASTING };
 }
 
+impl Identity<'_> {
+    /// Whether the client has proven nothing. As in etcd, a certificate without a common name is more than that.
+    pub fn is_nobody(self) -> bool {
+        self == Identity::default()
+    }
+}
+
 impl Auth {
     /// Whether a member may propose this request for the user. Every proposal of a client is checked here, so that no
     /// call can be forgotten. The keys of a request are checked when it is applied.
@@ -45,7 +52,7 @@ impl Auth {
         if request.compaction.is_some() || request.alarm.is_some() || lease == Some(TURN_LEASE) {
             return self.may_administrate(by);
         }
-        if by.user.is_empty() { Err(EtcdError::UserEmpty) } else { Ok(()) }
+        if by.is_nobody() { Err(EtcdError::UserEmpty) } else { Ok(()) }
     }
 
     /// Whether the user has the rights to the keys that a request names. Nothing is read for this decision, so the
@@ -56,7 +63,7 @@ impl Auth {
             Command::Put(put) => self.may_put(by, &|_| Vec::new(), put),
             Command::DeleteRange(delete) => self.may_delete(by, delete),
             Command::Txn(txn) => self.may_run(by, &|_| Vec::new(), txn),
-            Command::LeaseGrant(_) | Command::LeaseRevoke(_) if !by.user.is_empty() => Ok(()),
+            Command::LeaseGrant(_) | Command::LeaseRevoke(_) if !by.is_nobody() => Ok(()),
             _ => self.may_administrate(by),
         }
     }

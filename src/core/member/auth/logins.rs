@@ -12,6 +12,12 @@ impl Auth {
         self.logins_since.get(by.user).is_some_and(|since| *since <= by.revision)
     }
 
+    /// Whether `by` has logged in before such a change. A certificate's identity never has. Nor has a user of the v2
+    /// API, whose revision is 0.
+    pub fn has_ended_login(&self, by: Identity<'_>) -> bool {
+        self.is_enabled && (1..self.revision).contains(&by.revision) && !self.keeps_login(by)
+    }
+
     /// Continues the logins of `earlier`, which these users of a snapshot replace. Returns the users whose logins have
     /// ended in between.
     pub(crate) fn succeed(&mut self, earlier: &Auth) -> Vec<String> {

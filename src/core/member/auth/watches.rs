@@ -1,5 +1,5 @@
-//! The rights of a watch stream's user. Unlike in etcd, a stream ends as soon as its user may no longer read all that
-//! it watches.
+//! The rights of a watch stream's user. Unlike in etcd, a stream ends as soon as its login ends, or its user
+//! may no longer read all that it watches.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -66,15 +66,18 @@ impl WatchedKeys {
             return Ok(());
         }
         // A stream that was opened before authentication was enabled has no user.
-        if by.user.is_empty() {
+        if by.is_nobody() {
             return Err(Denied { request: WatchRequest::default(), error: EtcdError::UserEmpty });
         }
+        let has_ended = auth.has_ended_login(by);
         let by = Identity { revision: auth.revision(), ..by };
         let mut keys = self.watched.values().chain(self.requested.iter().flatten());
         keys.try_for_each(|keys| {
             let permitted = auth.may_read(by, &keys.key, &keys.range_end);
             permitted.map_err(|error| Denied { request: keys.request(), error })
-        })
+        })?;
+        let ended = Denied { request: WatchRequest::default(), error: EtcdError::InvalidAuthToken };
+        if has_ended { Err(ended) } else { Ok(()) }
     }
 }
 

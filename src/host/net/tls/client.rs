@@ -43,6 +43,12 @@ struct Loaded {
     found: Findings,
 }
 
+impl AsRef<Findings> for Loaded {
+    fn as_ref(&self) -> &Findings {
+        &self.found
+    }
+}
+
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Client").field("settings", &self.settings).finish_non_exhaustive()
@@ -125,7 +131,7 @@ impl Client {
         let handshake = TlsConnector::from(Arc::new(config)).connect(sent, stream);
         let limit = self.settings.common.handshake_timeout;
         let stream = timeout(limit, handshake).await.map_err(|_| late(limit))?.map_err(explained_handshake)?;
-        Ok(TlsStream::new(stream.into()))
+        Ok(TlsStream::new(stream.into(), &self.settings.common, self.loaded.watch()))
     }
 }
 

@@ -35,6 +35,8 @@ impl LoadedCertificate {
 pub(super) struct Findings {
     pub certificates: Vec<LoadedCertificate>,
     pub warnings: Vec<String>,
+    /// Serial numbers.
+    pub revoked: Arc<HashSet<Vec<u8>>>,
 }
 
 impl Findings {
@@ -108,10 +110,10 @@ impl Findings {
     /// Reads the serial numbers of revoked certificates. Like etcd, this uses neither the issuer nor the signature of
     /// the list, and an expired list remains in force: a revoked certificate must never be accepted because of a flaw
     /// of the list.
-    pub(super) fn revoked(&mut self, file: &str) -> Result<HashSet<Vec<u8>>, String> {
+    pub(super) fn revoked(&mut self, file: &str) -> Result<Arc<HashSet<Vec<u8>>>, String> {
         let mut serials = HashSet::new();
         if file.is_empty() {
-            return Ok(serials);
+            return Ok(Arc::default());
         }
         for der in pem::revocation_lists(file)? {
             let list = parse_list(der.as_ref()).map_err(|error| format!("{file}: {error}"))?;
@@ -125,7 +127,8 @@ impl Findings {
                 ));
             }
         }
-        Ok(serials)
+        self.revoked = Arc::new(serials);
+        Ok(self.revoked.clone())
     }
 
     /// Records a certificate, with a warning if it is not valid now.

@@ -1,7 +1,7 @@
 //! TLS for listeners and for outgoing connections, with the meaning of etcd's flags.
 //!
 //! A [`Server`] and a [`Client`] are made from the values of flags. They read their files when they are made and on
-//! `reload()`. Each handshake uses the newest files that could be read; connections that are open already stay open.
+//! `reload()`. Each handshake uses the newest files that could be read; open connections stay, unless they are revoked.
 //!
 //! ```text
 //! settings        the values of the flags; versions and cipher suites
@@ -9,6 +9,7 @@
 //! client          opens connections
 //! stream          an encrypted connection
 //! reload          settings and files as one value that can be replaced
+//! revocation      ends a connection whose certificate was revoked
 //! material        the certificates, keys and revoked serial numbers in the files
 //! pem             PEM files, with explanations of what is wrong with them
 //! certificate     names, dates and purposes of one certificate
@@ -38,6 +39,7 @@ mod names;
 pub mod peer_port;
 pub mod pem;
 mod reload;
+mod revocation;
 pub mod self_signed;
 pub mod server;
 pub mod settings;

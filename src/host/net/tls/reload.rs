@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::material::LoadedCertificate;
@@ -43,7 +44,7 @@ pub struct Epoch {
 pub(super) struct Reloadable<T> {
     reloads: AtomicU64,
     files: Vec<String>,
-    current: RwLock<Arc<T>>,
+    current: watch::Sender<Arc<T>>,
     /// The lock is held while files are read, so that the result of the newest call of `reload` stays.
     last_attempt: Mutex<Attempt>,
 }
@@ -70,12 +71,16 @@ impl<T> Reloadable<T> {
     /// Makes the value for the first time. `make` reads `files`.
     pub(super) fn new(files: Vec<String>, make: impl FnOnce() -> Result<T, String>) -> Result<Reloadable<T>, String> {
         let last_attempt = Attempt { states: states(&files), failed_at: None };
-        let current = RwLock::new(Arc::new(make()?));
+        let current = watch::Sender::new(Arc::new(make()?));
         Ok(Reloadable { reloads: AtomicU64::new(0), files, current, last_attempt: Mutex::new(last_attempt) })
     }
 
     pub(super) fn current(&self) -> Arc<T> {
-        self.current.read().clone()
+        self.current.borrow().clone()
+    }
+
+    pub(super) fn watch(&self) -> watch::Receiver<Arc<T>> {
+        self.current.subscribe()
     }
 
     /// Makes the value again. If this fails, the current value stays.
@@ -83,7 +88,7 @@ impl<T> Reloadable<T> {
         let mut attempt = self.last_attempt.lock();
         *attempt = Attempt { states: states(&self.files), failed_at: Some(Instant::now()) };
         let new = make()?;
-        *self.current.write() = Arc::new(new);
+        self.current.send_replace(Arc::new(new));
         self.reloads.fetch_add(1, Ordering::Release);
         attempt.failed_at = None;
         Ok(())

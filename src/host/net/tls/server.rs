@@ -68,6 +68,12 @@ struct Loaded {
     found: Findings,
 }
 
+impl AsRef<Findings> for Loaded {
+    fn as_ref(&self) -> &Findings {
+        &self.found
+    }
+}
+
 impl fmt::Debug for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Server").field("settings", &self.settings).finish_non_exhaustive()
@@ -152,7 +158,7 @@ impl Server {
             Err(error) => Err((error, stream)),
         };
         let stream = match accepted {
-            Ok(stream) => TlsStream::new(stream.into()),
+            Ok(stream) => TlsStream::new(stream.into(), &self.settings.common, self.loaded.watch()),
             Err((error, socket)) => {
                 end(socket).await;
                 return Err(explained_handshake(error));
@@ -206,11 +212,12 @@ fn load(settings: &ServerSettings) -> Result<Loaded, String> {
         // etcd would accept every client with a certificate of a public CA.
         let error = "clients need a certificate, but there is no file of trusted CAs: set it to the CA of the clients";
         return Err(error.to_owned());
+    } else if let Some(restriction) = common.restrictions().into_iter().next() {
+        return Err(format!(
+            "{restriction} would have no effect, because clients need no certificate without a trusted CA: set the \
+             file of trusted CAs, or remove this setting"
+        ));
     } else {
-        for restriction in common.restrictions() {
-            let why = "without a trusted CA, clients need no certificate";
-            found.warnings.push(format!("{restriction} has no effect: {why}"));
-        }
         WebPkiClientVerifier::no_client_auth()
     };
     let identity = Arc::new(SingleCertAndKey::from(identity));

@@ -174,7 +174,7 @@ impl ServerSettings {
         let useless = useless.collect::<Vec<_>>().join(", ");
         (!useless.is_empty()).then(|| {
             format!(
-                "{flags}auto-tls accepts every client, also without a certificate, and these flags have no effect: \
+                "{flags}auto-tls accepts every client, also without a certificate, so a member refuses it beside: \
                  {useless}. To verify clients, use {flags}cert-file and {flags}key-file instead of {flags}auto-tls"
             )
         })

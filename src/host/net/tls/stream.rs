@@ -2,12 +2,17 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
 
 use super::certificate::Certificate;
 use super::errors::explained;
+use super::material::Findings;
+use super::revocation::Revocation;
+use super::settings::Settings;
 use crate::net::stream::Stream;
 
 /// The protocol inside an encrypted connection, as both sides agree on it by ALPN.
@@ -22,6 +27,7 @@ pub enum Protocol {
 pub struct TlsStream {
     inner: tokio_rustls::TlsStream<Stream>,
     peer_certificate: Option<Certificate>,
+    revocation: Revocation,
 }
 
 impl Protocol {
@@ -38,11 +44,18 @@ impl Protocol {
 }
 
 impl TlsStream {
-    pub(super) fn new(inner: tokio_rustls::TlsStream<Stream>) -> TlsStream {
+    /// `loaded` has the newest files of `settings`.
+    pub(super) fn new<T: AsRef<Findings> + Send + Sync + 'static>(
+        inner: tokio_rustls::TlsStream<Stream>,
+        settings: &Settings,
+        loaded: watch::Receiver<Arc<T>>,
+    ) -> TlsStream {
         let chain = inner.get_ref().1.peer_certificates().unwrap_or_default();
         // Verified certificates were parsed before. Only one that nobody verifies can be malformed.
         let peer_certificate = chain.first().and_then(|der| Certificate::parse(der).ok());
-        TlsStream { inner, peer_certificate }
+        let revocation =
+            if settings.crl_file.is_empty() { Revocation::default() } else { Revocation::of(chain, loaded) };
+        TlsStream { inner, peer_certificate, revocation }
     }
 
     /// The certificate of the other side. On a server, `None` means that clients need no certificate.
@@ -67,12 +80,14 @@ impl TlsStream {
 // explained here, too.
 impl AsyncRead for TlsStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.revocation.check(cx)?;
         Pin::new(&mut self.inner).poll_read(cx, buf).map_err(explained)
     }
 }
 
 impl AsyncWrite for TlsStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.revocation.check(cx)?;
         Pin::new(&mut self.inner).poll_write(cx, buf).map_err(explained)
     }
 
@@ -81,6 +96,7 @@ impl AsyncWrite for TlsStream {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.revocation.check(cx)?;
         Pin::new(&mut self.inner).poll_write_vectored(cx, bufs).map_err(explained)
     }
 

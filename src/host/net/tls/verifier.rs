@@ -27,7 +27,7 @@ pub(super) struct Verifier {
     trusted: Vec<Link>,
     /// The names of the trusted CAs. They are sent to clients, which choose their certificate by them.
     ca_names: Vec<DistinguishedName>,
-    revoked: HashSet<Vec<u8>>,
+    revoked: Arc<HashSet<Vec<u8>>>,
     allowed: Allowed,
 }
 

@@ -2,7 +2,10 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use lockstep_core::member::membership::history::History;
 use serde_json::{Map, Value, json};
+
+const HISTORY: &str = "lockstep_history";
 
 /// A token whose signature has not been verified yet.
 #[derive(Clone, PartialEq, Eq)]
@@ -25,6 +28,8 @@ pub struct Claims {
     pub expires_s: Option<i64>,
     /// Unix time before which the token is not valid yet. Tokens of other issuers may have it.
     pub begins_s: Option<i64>,
+    /// That of the issuing cluster. Tokens of etcd and of other issuers have none.
+    pub history: Option<History>,
 }
 
 impl Unverified<'_> {
@@ -51,6 +56,7 @@ impl Claims {
             revision: claims.get("revision")?.as_f64()? as u64,
             expires_s: time(claims.get("exp"))?,
             begins_s: time(claims.get("nbf"))?,
+            history: claims.get(HISTORY).and_then(|history| history.as_str()?.parse().ok()),
         })
     }
 
@@ -70,6 +76,9 @@ impl Claims {
             if let Some(time) = time {
                 claims[name] = time.into();
             }
+        }
+        if let Some(history) = self.history {
+            claims[HISTORY] = history.to_string().into();
         }
         format!("{}.{}", encode(header.to_string()), encode(claims.to_string()))
     }

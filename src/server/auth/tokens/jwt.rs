@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 
+use lockstep_core::member::membership::history::History;
 use lockstep_host::golang::parse_duration;
 use lockstep_host::net::tls::now_s;
 use lockstep_host::os::errno_text;
@@ -70,9 +71,9 @@ impl Keys {
         &self.unknown_options
     }
 
-    pub(super) fn sign(&self, user: &str, revision: u64) -> Result<String, AssignError> {
+    pub(super) fn sign(&self, user: &str, revision: u64, history: Option<History>) -> Result<String, AssignError> {
         let expires_s = Some(now_s().saturating_add(self.ttl_s));
-        let claims = Claims { username: user.to_owned(), revision, expires_s, begins_s: None };
+        let claims = Claims { username: user.to_owned(), revision, expires_s, begins_s: None, history };
         let unsigned = claims.unsigned(self.method);
         match self.key.sign(unsigned.as_bytes()) {
             Some(Ok(signature)) => Ok(format!("{unsigned}.{}", encode(signature))),
@@ -96,7 +97,8 @@ impl Keys {
         if !claims.has_begun(now_s()) {
             return Err("token is not valid yet");
         }
-        let owner = Owner { user: claims.username.as_str().into(), revision: Some(claims.revision) };
+        let owner =
+            Owner { user: claims.username.as_str().into(), revision: Some(claims.revision), history: claims.history };
         if !is_known {
             let mut verified = self.verified.write();
             // Expired tokens leave in this way, too. Those that are still in use return with their next request.

@@ -19,6 +19,7 @@ mod simple;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_core::member::membership::history::History;
 pub use settings::{Refusal, Settings};
 
 use self::simple::Kept;
@@ -41,6 +42,8 @@ pub struct Owner {
     pub user: Arc<str>,
     /// The auth revision at the login, if the token says it. Simple tokens do not.
     pub revision: Option<u64>,
+    /// Likewise, the history in which the user has logged in.
+    pub history: Option<History>,
 }
 
 /// Why a user with the correct password gets no token. The texts are etcd's.
@@ -92,10 +95,17 @@ impl Tokens {
     /// Makes a token for this user. Every member calls this when it applies the log entry of a login, so each of them
     /// accepts the token afterwards. `index` is that of the entry. Signing a JWT can take a millisecond, and only the
     /// member that answers the client needs it.
-    pub fn assign(&self, user: &str, prefix: &str, index: u64, auth_revision: u64) -> Result<String, AssignError> {
+    pub fn assign(
+        &self,
+        user: &str,
+        prefix: &str,
+        index: u64,
+        auth_revision: u64,
+        history: Option<History>,
+    ) -> Result<String, AssignError> {
         match &self.0 {
             Kind::Simple(kept) => Ok(kept.assign(user, prefix, index)),
-            Kind::Jwt(keys) => keys.sign(user, auth_revision),
+            Kind::Jwt(keys) => keys.sign(user, auth_revision, history),
             Kind::Off => Err(AssignError::Off),
         }
     }

@@ -75,7 +75,7 @@ impl Kept {
         };
         if let Some(token) = state.tokens.get_mut(&index).filter(is_right) {
             token.used = now;
-            return Some(Owner { user: token.user.clone(), revision: None });
+            return Some(Owner { user: token.user.clone(), revision: None, history: None });
         }
         state.remove_expired(now, self.ttl);
         None

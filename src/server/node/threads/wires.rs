@@ -72,7 +72,7 @@ impl Wires {
             Notice::LoggedOut(None) => node.users.tokens.clear(),
             // Without a prefix, the member that the user has logged in at signs a token.
             Notice::LoggedIn { prefix, .. } if prefix.is_empty() => {}
-            Notice::LoggedIn { user, prefix, index } => drop(node.users.tokens.assign(&user, &prefix, index, 0)),
+            Notice::LoggedIn { user, prefix, index } => drop(node.users.tokens.assign(&user, &prefix, index, 0, None)),
             Notice::Tenants(tenants) => node.fairness.set_tenants(tenants),
             Notice::NoSpace => node.ask_for_alarm(),
             Notice::V2(news) => node.v2_changed(news),

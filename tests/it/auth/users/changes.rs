@@ -76,7 +76,7 @@ fn a_narrower_permission_takes_effect_or_is_refused() {
     let cluster = Cluster::lockstep(1, &FLAGS);
     let (root, alice) = with_alice(&cluster);
     for (kind, is_refused) in
-        [(Read, false), (Read, false), (Write, false), (Readwrite, false), (Read, true), (Write, true)]
+        [(Read, false), (Read, false), (Write, true), (Readwrite, false), (Read, true), (Write, true)]
     {
         let refusal = error(allow(&root, "r", kind, "b", "c"));
         assert!(if is_refused { refusal.contains("revoke-permission") } else { refusal.is_empty() }, "{kind:?}");

@@ -48,14 +48,7 @@ fn a_stream_takes_new_watches_after_users_have_changed() {
         watch.create(watch_of("b"));
         let second = watch.next().expect("a response");
         assert!(second.created && !second.canceled, "{kind:?}: {second:?}");
-        // A new password ends all tokens of the user.
-        let (name, password) = ("alice".to_owned(), "new".to_owned());
-        root.user_change_password(AuthUserChangePasswordRequest { name, password, ..Default::default() })
-            .expect("a change");
-        watch.create(watch_of("a"));
-        let third = watch.next().expect("a response");
-        assert!(third.canceled, "{kind:?}: {third:?}");
-        Some([first, second, third].map(|response| WatchResponse { header: None, ..response }))
+        Some([first, second].map(|response| WatchResponse { header: None, ..response }))
     });
     let responses: Vec<_> = responses.collect();
     assert!(responses.iter().all(|some| *some == responses[0]), "{responses:#?}");
