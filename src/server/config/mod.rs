@@ -16,6 +16,7 @@ pub mod gates;
 pub mod help;
 mod listeners;
 pub(crate) mod own;
+mod protection;
 pub mod proxy;
 mod rotation;
 pub mod tls;
@@ -269,6 +270,7 @@ fn read_file(path: &str, line: &FlagSet, env: &[(String, String)], notes: &mut V
     match check(&flags, notes) {
         Ok(config) => {
             notes.push(Note::ConfigFile(path.to_string()));
+            protection::check_file(path, &flags, line, env).map_err(Stop::Refused)?;
             if flags.text("data-dir").is_empty() {
                 check_ignored_data_dir(path, &config, line, env).map_err(Stop::Refused)?;
             }
@@ -455,8 +457,8 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
             _ => passwords::DEFAULT_COST,
         },
         cors: match flags.text("cors") {
-            "*" => BTreeSet::from(["*".to_owned()]),
-            origins => url::strings(&url::parse_list(origins)?).into_iter().collect(),
+            "" => BTreeSet::new(),
+            origins => value::origins(origins)?,
         },
         host_whitelist: flags.list("host-whitelist").into_iter().collect(),
         pre_vote: flags.bool("pre-vote"),
@@ -535,6 +537,13 @@ fn auto_compaction(flags: &FlagSet) -> Result<Option<Retention>, String> {
         _ if text.is_empty() => 0,
         _ => parse_duration(text).map_err(|e| format!("error parsing CompactionRetention: {e}"))?,
     };
+    // etcd takes the nanoseconds of a duration for a number of revisions.
+    if !is_periodic && amount > 0 && text.parse::<i64>().is_err() {
+        return Err(format!(
+            "--auto-compaction-mode=revision would never compact with --auto-compaction-retention={text}: give a \
+             number of revisions, or use the mode periodic"
+        ));
+    }
     Ok(match u64::try_from(amount) {
         Ok(0) | Err(_) => None,
         Ok(ns) if is_periodic => Some(Retention::Periodic(Duration::from_nanos(ns))),

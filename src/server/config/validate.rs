@@ -5,7 +5,7 @@ use lockstep_host::golang::parse_duration;
 use lockstep_host::net::url;
 
 use super::flags::FlagSet;
-use super::{Config, discovery, gates, rotation, tls, value};
+use super::{Config, discovery, gates, protection, rotation, tls, value};
 use crate::telemetry::log::{LogConfig, LogOutput};
 use crate::telemetry::traces::MAX_SAMPLING_RATE;
 
@@ -116,7 +116,8 @@ pub(super) fn check(flags: &FlagSet, config: &Config) -> Result<(), String> {
     if value::parse_i64(flags.text("max-learners")).is_ok_and(|most| most < 0) {
         return Err("membership: too many learner members in cluster".to_string());
     }
-    tls::check(config)
+    tls::check(config)?;
+    protection::check(flags, config)
 }
 
 fn sampling_rate(flags: &FlagSet) -> Result<(), String> {

@@ -327,9 +327,6 @@ fn with_files(config: &Config, port: &str, tls: &TlsFlags, urls: &[Url]) -> Resu
         warn!("ignoring {port} auto TLS since certs given");
         return Ok(tls.clone());
     }
-    if let Some(warning) = tls.server().automatic_certificate_warning(if port == "peer" { "--peer-" } else { "--" }) {
-        warn!("{warning}");
-    }
     let hosts: Vec<String> = urls.iter().map(|url| url.host_port().0.to_owned()).collect();
     let directory = config.data_dir.join("fixtures").join(port);
     let (cert_file, key_file) = self_signed::files(&directory, &hosts, config.self_signed_cert_validity)?;

@@ -134,3 +134,33 @@ fn the_table_knows_which_flags_etcd_lacks() {
     let unmarked = unknown.iter().map(|def| def.name).filter(|name| defs::own().all(|own| own.name != *name));
     assert_eq!(Vec::from_iter(unmarked), [""; 0]);
 }
+
+/// etcd starts with each of the refused settings, and admits everybody.
+#[test]
+fn protection_is_obeyed_or_refused() {
+    let urls = |urls: &str| format!("--listen-client-urls={urls} --advertise-client-urls={urls}");
+    let (tls, both) = (urls("https://127.0.0.1:1"), urls("https://127.0.0.1:1,http://127.0.0.1:2"));
+    let (files, peers) = ("--cert-file=c --key-file=k", "--peer-client-cert-auth --peer-trusted-ca-file=ca");
+    let in_file = "client-transport-security: {cert-file: c, key-file: k}\nlisten-client-urls: https://127.0.0.1:1";
+    for (lines, words, refusal) in [
+        ("", format!("{tls} --auto-tls"), ""),
+        ("", format!("{tls} --auto-tls --trusted-ca-file=ca"), "--auto-tls verifies nobody"),
+        ("", format!("{tls} --auto-tls --client-cert-allowed-cn=a"), "--auto-tls verifies nobody"),
+        ("", format!("--peer-auto-tls {peers}"), "--peer-auto-tls verifies nobody"),
+        ("", format!("{tls} --auto-tls {files} --trusted-ca-file=ca"), ""),
+        ("", "--client-cert-auth --trusted-ca-file=ca".to_owned(), "--listen-client-urls has no https URL"),
+        ("", files.to_owned(), "--listen-client-urls has no https URL"),
+        ("", "--client-cert-auth=false ETCD_CERT_FILE=".to_owned(), ""),
+        ("", format!("{tls} {files} {peers}"), "--listen-peer-urls has no https URL"),
+        // The first round of a move to TLS.
+        ("", format!("{both} {files} --client-cert-auth --trusted-ca-file=ca {peers}"), ""),
+        (in_file, "--client-cert-auth".to_owned(), "--client-cert-auth would have no effect"),
+        (in_file, "ETCD_TRUSTED_CA_FILE=ca".to_owned(), "ETCD_TRUSTED_CA_FILE would have no effect"),
+        (in_file, "--enable-grpc-gateway=false".to_owned(), "move this setting into that file"),
+        (in_file, "--cert-file=other ETCD_CLIENT_CERT_AUTH=false".to_owned(), ""),
+        ("", "--auto-compaction-mode=revision --auto-compaction-retention=1h".to_owned(), "would never compact"),
+    ] {
+        let said = try_load(lines, &words).err().unwrap_or_default();
+        assert!(said.contains(refusal) && said.is_empty() == refusal.is_empty(), "{words}: {said}");
+    }
+}
