@@ -14,6 +14,7 @@ use std::time::Duration;
 use lockstep_core::member::archive::service::{self, Orders, Service};
 use lockstep_core::member::archive::{Checks, Done, Facts, Job, Lane, News, Settings, State, heartbeat_request};
 use lockstep_core::member::driver::ToLog;
+use lockstep_core::member::raft::Input;
 use lockstep_core::member::skip;
 use lockstep_core::ports::bucket;
 use lockstep_core::wal;
@@ -189,6 +190,9 @@ impl Archiving {
                 }
             }
             lacked_encryption = archiver.lacks_encryption();
+            if archiver.yields(node.now()) {
+                node.mailbox.consensus(Input::Transfer(0));
+            }
             for job in jobs {
                 let _ = lanes[usize::from(job.lane() == Lane::Background)].send(job);
             }

@@ -43,6 +43,8 @@ use crate::ports::clock::Instant;
 const LOG_RETRY_MS: (u64, u64) = (100, 2_000);
 /// All other pauses after failures begin with this time.
 const RETRY_MS: u64 = 500;
+const NEEDS_KEY: &str = "the archive is encrypted, and this leader uploads nothing in clear text: give every member \
+                         --archive-recipient, or use another --archive-url to end the encryption";
 
 pub struct Archiver {
     settings: Settings,
@@ -62,6 +64,10 @@ pub struct Archiver {
     /// For a follower: what its last survey has found wrong with the newest snapshot.
     seen_damage: Option<Error>,
     has_seen_clear_text: bool,
+    /// The last survey has found an encrypted archive, and this leader has no key.
+    needs_key: bool,
+    /// When it may give up its leadership for that reason.
+    yields: Turns,
     /// When the last survey began, and the last one that has succeeded.
     asked_unix_ms: u64,
     compared_unix_ms: u64,
@@ -101,6 +107,8 @@ impl Archiver {
             readable_end: None,
             seen_damage: None,
             has_seen_clear_text: false,
+            needs_key: false,
+            yields: Turns::default(),
             asked_unix_ms: 0,
             compared_unix_ms: 0,
             has_probed: false,
@@ -252,6 +260,16 @@ impl Archiver {
         }
     }
 
+    /// Whether this leader should transfer its leadership now, in case another member has the archive's key. The pauses
+    /// double, because none may have it.
+    pub fn yields(&mut self, now: Instant) -> bool {
+        let is_due = self.needs_key && self.term.is_some() && self.yields.is_free(now);
+        if is_due {
+            self.yields.retry_later(now, (2_000, u64::from(u32::MAX)));
+        }
+        is_due
+    }
+
     fn timeline(&self) -> Option<u64> {
         self.known.as_ref().map(|known| known.end.timeline.number)
     }
@@ -355,6 +373,11 @@ impl Archiver {
     }
 
     fn take_survey(&mut self, now: Instant, mut survey: Survey) -> Option<News> {
+        self.needs_key = survey.needs_key;
+        if self.needs_key {
+            self.next = Next::Survey;
+            return self.log.stopped(now, Stop::Failed(NEEDS_KEY.to_owned()), (RETRY_MS, self.settings.survey_ms));
+        }
         if let Some((tail, (timeline, snapshot))) = survey.found.as_mut().zip(self.unlisted.take())
             && tail.end.timeline == timeline
         {

@@ -30,6 +30,8 @@ pub(super) struct Survey {
     pub damage: Option<Error>,
     /// For a follower: that snapshot is not encrypted.
     pub is_clear_text: bool,
+    /// For a leader without a key: the archive's newest log object is encrypted.
+    pub needs_key: bool,
 }
 
 impl Survey {
@@ -97,6 +99,12 @@ impl Survey {
                 Err(error) => return Err(error.into()),
             }
         }
+        if member.term.is_some() && member.keys_id == 0 && !is_appending {
+            survey.needs_key = match ends_encrypted(bucket, survey.tail(), numbers.all.last().copied()) {
+                Err(error) if error.is_damage() => false,
+                is_encrypted => is_encrypted?,
+            };
+        }
         Ok(survey)
     }
 
@@ -104,6 +112,14 @@ impl Survey {
     pub(super) fn tail(&self) -> Option<&Tail> {
         self.found.as_ref().or(self.ahead.as_ref())
     }
+}
+
+/// A cluster without a timeline of its own, such as a restored one, goes by the `newest` one.
+fn ends_encrypted(bucket: &dyn Bucket, own: Option<&Tail>, newest: Option<u64>) -> Result<bool, Error> {
+    let other = newest.filter(|_| own.is_none()).map(|number| catalog::tail(bucket, number, None)).transpose()?;
+    let Some(tail) = own.or(other.as_ref()) else { return Ok(false) };
+    let header = bucket.header(&format::log_name(tail.end.timeline.number, tail.last_name))?;
+    Ok(Writer::of(&header).keys_id.is_some_and(|id| id != 0))
 }
 
 /// This only saves listing a log. The first object of a timeline may have expired, or be in cold storage.

@@ -26,6 +26,17 @@ const UNSUPPORTED: [&str; 5] = ["credential_process", "sso_session", "sso_start_
 const S3_ENDPOINTS: [&str; 4] = ["s3api.endpoint_url", "s3.endpoint_url", "endpoint_url", "services.s3.endpoint_url"];
 const STS_ENDPOINTS: [&str; 3] = ["services.sts.endpoint_url", "sts.endpoint_url", "endpoint_url"];
 const REGIONS: [&str; 3] = ["s3api.region", "s3.region", "region"];
+/// The domains of AWS's other partitions, by the beginning of their regions' names.
+const DOMAINS: [(&str, &str); 6] = [
+    ("cn-", "amazonaws.com.cn"),
+    ("eusc-", "amazonaws.eu"),
+    ("eu-isoe-", "cloud.adc-e.uk"),
+    ("us-iso-", "c2s.ic.gov"),
+    ("us-isob-", "sc2s.sgov.gov"),
+    ("us-isof-", "csp.hci.ic.gov"),
+];
+/// With these, AWS's libraries choose other hosts. Each is a key of a profile, and has a variable.
+const OTHER_HOSTS: [&str; 3] = ["use_fips_endpoint", "use_dualstack_endpoint", "ignore_configured_endpoint_urls"];
 const MOST_ROLES: usize = 8;
 
 type Profiles = BTreeMap<String, Settings>;
@@ -38,7 +49,8 @@ struct Chain<'a> {
     builder: &'a AmazonS3Builder,
     connector: &'a Connector,
     region: String,
-    sts: String,
+    /// Where tokens are exchanged, or why that is not known.
+    sts: Result<String, String>,
 }
 
 /// A role that is assumed with other credentials.
@@ -62,8 +74,19 @@ pub(super) fn client(sources: &mut Sources, dialect: Dialect) -> Result<Client, 
     let region = variable(Key::Region).or_else(|| in_profile(&REGIONS)).unwrap_or_else(|| "us-east-1".to_owned());
     check_label("AWS_REGION", &region)?;
     let endpoint = in_variables(Key::S3Endpoint).or_else(|| in_profile(&S3_ENDPOINTS));
+    let domain = DOMAINS.iter().find(|(start, _)| region.starts_with(start)).map(|(_, domain)| *domain);
+    let endpoint = endpoint.or_else(|| Some(format!("https://s3.{region}.{}", domain?)));
+    let is_on = |key: &&str| {
+        let value = sources.variable(&format!("AWS_{}", key.to_uppercase())).or(profile.get(*key).cloned());
+        value.is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    };
+    let unsupported = OTHER_HOSTS.into_iter().find(is_on);
     let sts = in_variables(Key::StsEndpoint).or(STS_ENDPOINTS.iter().find_map(|key| profile.get(*key)).cloned());
-    let sts = sts.unwrap_or_else(|| format!("https://sts.{region}.amazonaws.com"));
+    let sts = match unsupported.filter(|_| variable(Key::StsEndpoint).is_none()) {
+        Some(key) => Err(format!("{key} is not supported: name the host for tokens in AWS_ENDPOINT_URL_STS")),
+        None => Ok(sts.unwrap_or_else(|| format!("https://sts.{region}.{}", domain.unwrap_or("amazonaws.com")))),
+    };
+    sources.doubts.extend(unsupported.map(|key| format!("{key} is ignored: name the host in AWS_ENDPOINT_URL_S3")));
     let mut choices = Dialect { omits_checksum: variable(Key::Checksum).is_none(), keeps_host: false };
 
     let builder = builder.with_bucket_name(&sources.bucket).with_region(&region);
@@ -94,7 +117,7 @@ pub(super) fn client(sources: &mut Sources, dialect: Dialect) -> Result<Client, 
 }
 
 impl Chain<'_> {
-    /// `None` leaves the credentials to `object_store`: the web identity of the variables, or the instance.
+    /// `None` leaves the credentials to `object_store`, which takes those of the instance.
     fn find(&self, name: &str, doubts: &mut Vec<String>) -> Result<Option<AwsCredentialProvider>, String> {
         let variable = |key| self.builder.get_config_value(&key);
         let has = |key| self.profiles.get(name).is_some_and(|profile| profile.contains_key(key));
@@ -105,9 +128,12 @@ impl Chain<'_> {
         }
         if variable(Key::WebIdentityTokenFile).is_some() {
             if variable(Key::RoleArn).is_none() {
-                self.sources.allow_instance("AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN; set it")?;
+                return self
+                    .sources
+                    .allow_instance("AWS_WEB_IDENTITY_TOKEN_FILE needs AWS_ROLE_ARN; set it")
+                    .map(|()| None);
             }
-            return Ok(None);
+            return self.of_web_identity(self.builder.clone()).map(Some);
         }
         if has("aws_access_key_id") {
             doubts.extend(unused_role("the profile has keys; move them to another one, and name it in source_profile"));
@@ -137,15 +163,13 @@ impl Chain<'_> {
             return has(&format!("{key}, which is not supported (`aws configure export-credentials` prints its keys)"));
         }
         let Some(role) = profile.get("role_arn") else { return has("neither aws_access_key_id nor role_arn") };
-        let is_plain = is_plain(Some(&self.sts))?;
         if let Some(file) = profile.get("web_identity_token_file") {
-            if is_plain {
-                return has("web_identity_token_file, which needs an AWS_ENDPOINT_URL_STS with https://");
-            }
             let builder = self.builder.clone().with_config(Key::WebIdentityTokenFile, file);
-            let builder = builder.with_config(Key::RoleArn, role).with_config(Key::StsEndpoint, &self.sts);
-            return provider_of(builder.with_config(Key::RoleSessionName, session_name(profile)));
+            let builder = builder.with_config(Key::RoleArn, role);
+            return self.of_web_identity(builder.with_config(Key::RoleSessionName, session_name(profile)));
         }
+        let sts = self.sts.clone()?;
+        is_plain(Some(&sts))?;
         let source = match (profile.get("source_profile"), profile.get("credential_source").map(String::as_str)) {
             (Some(_), _) if depth == MOST_ROLES => return has("role_arn, and its source_profile leads in a circle"),
             (Some(source), _) => self.of_profile(source, depth + 1)?,
@@ -156,8 +180,16 @@ impl Chain<'_> {
             (None, None) => return has("role_arn, but neither source_profile nor web_identity_token_file"),
         };
         let client = self.sources.token_client("AWS_", self.connector)?;
-        let (profile, region, sts) = (profile.clone(), self.region.clone(), self.sts.clone());
-        Ok(Renewed::new(Role { source, profile, client, region, sts }))
+        Ok(Renewed::new(Role { source, profile: profile.clone(), client, region: self.region.clone(), sts }))
+    }
+
+    /// `builder` has the token's file and the role. Left to itself, it would send the token to Amazon.
+    fn of_web_identity(&self, builder: AmazonS3Builder) -> Result<AwsCredentialProvider, String> {
+        let sts = self.sts.clone()?;
+        if is_plain(Some(&sts))? {
+            return Err("a web identity needs an AWS_ENDPOINT_URL_STS with https://".to_owned());
+        }
+        provider_of(builder.with_config(Key::StsEndpoint, sts))
     }
 }
 

@@ -134,6 +134,9 @@ fn profiles_of_aws_work_or_are_refused_with_their_cause() {
         ("AWS_PROFILE=blank", Err("AWS_ACCESS_KEY_ID has a blank")),
         ("AWS_PROFILE=half", Err("needs AWS_SECRET_ACCESS_KEY")),
         ("AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/token", Err("needs AWS_ROLE_ARN")),
+        // The token is for the store's own endpoint, which has no TLS here. It must not go to Amazon instead.
+        ("AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/token AWS_ROLE_ARN=a", Err("AWS_ENDPOINT_URL_STS with https://")),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/token AWS_ROLE_ARN=a AWS_USE_FIPS_ENDPOINT=true", Err("use_fips_endpoint")),
         ("HOME=$HOME/none AWS_ROLE_ARN=a", Err("no credentials")),
     ];
     Machine::new(MockS3::start()).check("s3", NO_KEYS, &cases);

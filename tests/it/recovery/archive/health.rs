@@ -157,16 +157,23 @@ fn a_new_key_gets_a_snapshot() {
 }
 
 #[test]
-fn a_leader_without_the_key_says_so_and_uploads_no_snapshot() {
+fn a_leader_without_the_key_uploads_nothing_and_yields() {
     let key = "--archive-recipient=age1uycfdjflk6yzh66sdtjtgjaqcsx290nn406jl50lrd5y07ge8amspqk6d6";
-    let mut archived = Archived::start(1, &[key]);
-    let parts = archived.files("000001/parts");
-    archived.cluster.members[0].args_mut().retain(|flag| flag != key);
-    archived.cluster.members[0].restart();
-    archived.cluster.members[0].wait_for_log("in clear text");
-    archived.archive_value("1");
-    archived.shows(0, "lockstep_archive_failing", |failing| failing == 1.0);
-    assert_eq!(archived.files("000001/parts"), parts);
+    let mut archived = Archived::start(3, &[key]);
+    let keyless = (archived.cluster.leader() + 1) % 3;
+    archived.cluster.members[keyless].args_mut().retain(|flag| flag != key);
+    archived.cluster.members[keyless].restart();
+    let request = lockstep::proto::etcdserverpb::MoveLeaderRequest { target_id: archived.cluster.member_id(keyless) };
+    eventually("its election", || {
+        let _ = archived.cluster.client(archived.cluster.leader()).move_leader(request);
+        archived.cluster.members[keyless].log().contains("uploads nothing in clear text")
+    });
+    eventually("another leader", || archived.cluster.leader() != keyless);
+    archived.cluster.set(keyless, "a", "1");
+    archived.wait();
+    for object in archived.files("000001/log") {
+        assert!(fs::read(&object).expect("an object").starts_with(b"age-"), "{object:?}");
+    }
 }
 
 #[test]
