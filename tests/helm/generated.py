@@ -1,7 +1,7 @@
 """The secrets of renderings without a cluster, which a job generates."""
 
 from arrivals import released_chart
-from commands import eventually
+from commands import eventually, refused
 from release import Release
 
 USERS = {"rbac": {"create": True}}
@@ -32,6 +32,20 @@ def generated(release: Release) -> None:
     with release.step("start all pods with the new secrets", 3):
         release.kubectl("delete", "pods", "--all")
     eventually(lambda: release.has_logged(0, "root has another password"))
+
+
+def defaults(release: Release) -> None:
+    """With default values, a new release is closed, and an existing one stays as it is."""
+    unset = {"rbac": {}}
+    with release.step("install, and upgrade", 1):
+        for _ in range(2):
+            release.apply(replicaCount=1, auth=unset)
+        release.client.password = release.root_password()
+    refused("user name is empty", lambda: release.pod(0).execute("lockstepctl", "get", "a"))
+    release.apply(auth={"rbac": {"create": False}})
+    release.apply(auth=unset)
+    assert "--root-password-file" not in release.helm("get", "manifest", "lockstep")
+    assert "To close the cluster" in release.helm("get", "notes", "lockstep")
 
 
 def inherited(release: Release) -> None:

@@ -26,6 +26,11 @@ PAUSE_SECONDS = 5
 PLAIN = {"peer": {"secureTransport": False}}
 
 
+def as_open(values: dict) -> str:
+    """Most scenarios need no users, and have none unless their values say so."""
+    return json.dumps({**values, "auth": {"rbac": {"create": False}, **values.get("auth", {})}})
+
+
 class Release:
     def __init__(self, plane: ControlPlane, kubelet: Kubelet, namespace: str) -> None:
         self.plane, self.kubelet, self.namespace = plane, kubelet, namespace
@@ -45,11 +50,11 @@ class Release:
     def apply(self, *flags: str, **values: object) -> None:
         """Installs or upgrades the chart, with these values and the earlier ones."""
         values = {**self.values, **values}
-        self.helm("upgrade", "--install", "lockstep", CHART, "--values=-", *flags, stdin=json.dumps(values))
+        self.helm("upgrade", "--install", "lockstep", CHART, "--values=-", *flags, stdin=as_open(values))
         self.values = values
 
     def apply_rendering(self, *flags: str, **values: object) -> None:
-        objects = self.helm("template", "lockstep", CHART, "-f-", stdin=json.dumps(values))
+        objects = self.helm("template", "lockstep", CHART, "-f-", stdin=as_open(values))
         self.kubectl("apply", "-f-", *flags, stdin=objects)
 
     def root_password(self) -> str:

@@ -55,6 +55,8 @@ REFUSED = [
 
 # Settings, a text, and how often the rendering has it. With an archive there are three pods: member, drill and job.
 RENDERED = [
+    ("auth.rbac.create=null", "--root-password-file", 1),
+    ("auth.rbac.create=null --is-upgrade", "--root-password-file", 0),
     (GENERATED, "kind: Secret", 0),
     (f"{GENERATED} --no-hooks", 'sync-wave: "-1"', 4),
     (f"{GENERATED},image.tag=0.4.0", "lockstep:0.4.0", 2),
@@ -88,7 +90,7 @@ RENDERED = [
     ("exportToEtcd=true", "linkerd.io/inject: disabled", 3),
     ("exportToEtcd=true", 'sidecar.istio.io/inject: "false"', 3),
     ("archive.url=/a --kube-version=1.29.0-eks-1", 'nativeSidecar: "true"', 2),
-    ("archive.url=/a --kube-version=1.29.0", 'proxy-enable-native-sidecar: "true"', 2),
+    ("archive.url=/a --kube-version=1.29.0", 'proxy-enable-native-sidecar: "true"', 4),
     ("archive.url=/a --kube-version=1.28.9", "ative", 0),
     ("readReplicas=null", "lockstep-read", 0),
     ("readReplicas.replicaCount=0", "replicas: 0", 1),
@@ -121,7 +123,8 @@ OF_PARENT = {"prefix": "/a", "own": 1, "image": {"repository": "milvusdb/etcd", 
 
 
 def render(settings: str, chart: pathlib.Path = CHART, namespace: str = "store") -> str:
-    return run("helm", "template", "lockstep", chart, "--namespace", namespace, *f"--set={PEERS},{settings}".split())
+    words = f"--set={PEERS},auth.rbac.create=false,{settings}".split()
+    return run("helm", "template", "lockstep", chart, "--namespace", namespace, *words)
 
 
 def check() -> None:

@@ -11,7 +11,7 @@ from arrivals import bitnami, released, snapshot
 from client import Client
 from commands import eventually, refused, run
 from control_plane import ZONES
-from generated import generated, inherited
+from generated import defaults, generated, inherited
 from quorum import drain, pending, relay, rendered
 from release import ORACLES, PLAIN, ROOT, Release
 from replicas import replicas
@@ -268,5 +268,5 @@ def issue(folder: pathlib.Path, name: str, hosts: list[str]) -> tuple[pathlib.Pa
 SCENARIOS: dict[str, Callable[[Release], None]] = {
     it.__name__: it for it in [rollback, archive, manifest, volumes, pending, bitnami, drain, relay, released, rendered,
                                replicas, scaling, survivor, snapshot, secured, ephemeral, generated, majority,
-                               inherited, values]
+                               inherited, defaults, values]
 }

@@ -78,7 +78,9 @@ auth:
   # To change the password, run `lockstepctl user passwd root`, then update the value or secret, which the jobs read.
   # To turn authentication off, upgrade with create: false, then run `lockstepctl auth disable`.
   rbac:
-    create: false # creates the user root, and enables authentication
+    # Creates the user root, and enables authentication. Unset, it is true for a new release whose clients need no
+    # certificates, and an existing release stays as it is. `helm template` takes every release for a new one.
+    create: null
     rootPassword: "" # up to 72 bytes; without a secret, the chart generates one. An existing root keeps its own
     existingSecret: "" # the password must not end with a newline
     existingSecretPasswordKey: etcd-root-password

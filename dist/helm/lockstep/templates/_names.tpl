@@ -82,6 +82,19 @@ labels:
 {{- end }}
 {{- end }}
 
+{{/* Without auth.rbac.create, a new release gets users unless its clients need certificates. Others stay as they are. */}}
+{{- define "lockstep.hasUsers" -}}
+{{- $name := include "lockstep.fullname" . }}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- if kindIs "bool" .Values.auth.rbac.create }}
+{{- if .Values.auth.rbac.create }}true{{ end }}
+{{- else if $installed }}
+{{- if contains "--root-password-file" (toJson $installed.spec.template) }}true{{ end }}
+{{- else if lookup "v1" "Secret" .Release.Namespace $name }}true
+{{- else if and .Release.IsInstall (not .Values.auth.client.enableAuthentication) }}true
+{{- end }}
+{{- end }}
+
 {{/* Parent charts connect to service.port. */}}
 {{- define "lockstep.servicePort" -}}
 {{ .Values.service.port | default .Values.service.ports.client | int }}

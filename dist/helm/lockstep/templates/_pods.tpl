@@ -20,7 +20,8 @@ templates, too: `helm upgrade --reuse-values` does not read the new values.yaml.
 {{- else if and $isJob (semverCompare ">=1.29.0-0" $.Capabilities.KubeVersion.Version) }}
 {{- $native := dict
   "sidecar.istio.io/nativeSidecar" "true"
-  "config.alpha.linkerd.io/proxy-enable-native-sidecar" "true" }}
+  "config.alpha.linkerd.io/proxy-enable-native-sidecar" "true"
+  "config.beta.linkerd.io/proxy-enable-native-sidecar" "true" }}
 {{- $annotations = merge dict $annotations $native }}
 {{- end }}
 {{- $labels = merge $labels ($values.podLabels | default dict) ($values.commonLabels | default dict) -}}
@@ -157,7 +158,7 @@ securityContext: {{ toJson $context }}
 {{- $auth := $.Values.auth -}}
 - {name: ETCDCTL_ENDPOINTS, value: {{ include "lockstep.endpoints" . | quote }}}
 {{- include "lockstep.clientTlsEnv" $ }}
-{{- if $auth.rbac.create }}
+{{- if include "lockstep.hasUsers" $ }}
 - {name: ETCDCTL_USER, value: root}
 - name: ETCDCTL_PASSWORD
   valueFrom:

@@ -17,7 +17,7 @@
 {{- if and $auth.client.enableAuthentication (not $auth.client.caFilename) }}
 {{- fail "auth.client.enableAuthentication needs the CA of the clients: set auth.client.caFilename" }}
 {{- end }}
-{{- if and (or $auth.rbac.rootPassword $auth.rbac.existingSecret $auth.rbac.enabled) (not $auth.rbac.create) }}
+{{- if and (or $auth.rbac.rootPassword $auth.rbac.existingSecret $auth.rbac.enabled) (not (include "lockstep.hasUsers" .)) }}
 {{- fail "auth.rbac has settings, but authentication is off: set auth.rbac.create=true" }}
 {{- end }}
 {{- if and (gt ($auth.rbac.rootPassword | default "" | len) 72) (not $auth.rbac.existingSecret) }}
@@ -27,12 +27,13 @@
 {{- fail "auth.peer.existingSecret needs the CA of the peers: set auth.peer.caFilename" }}
 {{- end }}
 {{- /* Adopted members keep the peer URLs that they have. */}}
-{{- if and $auth.rbac.create (not $auth.peer.secureTransport) (not (include "lockstep.adopts" .)) }}
-{{- fail "auth.rbac.create needs auth.peer.secureTransport: with users, no member rejoins without a peer certificate" }}
+{{- if and (include "lockstep.hasUsers" .) (not $auth.peer.secureTransport) (not (include "lockstep.adopts" .)) }}
+{{- $advice := "set auth.peer.secureTransport=true, or auth.rbac.create=false for an open cluster" }}
+{{- fail (print "with users, no member rejoins without a peer certificate: " $advice) }}
 {{- end }}
 
 {{- $replicas := include "lockstep.readCount" . | int }}
-{{- if and $replicas $auth.rbac.create (not $auth.peer.secureTransport) }}
+{{- if and $replicas (include "lockstep.hasUsers" .) (not $auth.peer.secureTransport) }}
 {{- fail "readReplicas needs auth.peer.secureTransport: with users, no replica joins without a peer certificate" }}
 {{- end }}
 {{- if and $replicas (regexMatch "^v?0[.][0-4]([.]|$)" (toString .Values.image.tag)) }}

@@ -17,7 +17,7 @@ prunes. It is no hook of Helm's, so --no-hooks leaves it in.
 {{- $pods := print "*." (include "lockstep.domain" .) }}
 {{- $secrets = append $secrets (dict "name" (print $name "-peer-tls") "host" $pods "scratch" "/tmp") }}
 {{- end }}
-{{- if and $auth.rbac.create (not $auth.rbac.existingSecret) (not $auth.rbac.rootPassword) }}
+{{- if and (include "lockstep.hasUsers" .) (not $auth.rbac.existingSecret) (not $auth.rbac.rootPassword) }}
 {{- $secrets = append $secrets (dict "name" $name "key" (include "lockstep.passwordKey" .)) }}
 {{- end }}
 

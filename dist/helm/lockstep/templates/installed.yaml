@@ -38,7 +38,7 @@ only after the hooks have removed members. */}}
 {{- $secret := lookup "v1" "Secret" .Release.Namespace $name }}
 {{- $noted := dig "metadata" "annotations" dict $secret }}
 {{- $isOfRelease := eq (get $noted "meta.helm.sh/release-name") .Release.Name }}
-{{- $isKept := or (get $noted "helm.sh/resource-policy") (and $rbac.create (not $rbac.existingSecret)) }}
+{{- $isKept := or (get $noted "helm.sh/resource-policy") (and (include "lockstep.hasUsers" .) (not $rbac.existingSecret)) }}
 {{- $isReplaced := and $rbac.existingSecret (ne $rbac.existingSecret $name) }}
 {{- if and $isOfRelease (dig "data" "etcd-root-password" "" $secret) (not $isKept) (not $isReplaced) }}
 {{- fail (printf "Helm would delete the root password in the secret %s: set only auth.rbac.create=true" $name) }}

@@ -116,7 +116,7 @@ spec:
         - name: lockstep
           {{- include "lockstep.container" . | nindent 10 }}
           command: [lockstepd]
-          {{- if $auth.rbac.create }}
+          {{- if include "lockstep.hasUsers" $ }}
           args: [--root-password-file=/etc/lockstep/password/password]
           {{- end }}
           {{- include "lockstep.envFrom" . | nindent 10 }}
@@ -137,7 +137,7 @@ spec:
             {{- if $auth.peer.secureTransport }}
             - {name: peer-tls, mountPath: /etc/lockstep/peer, readOnly: true}
             {{- end }}
-            {{- if $auth.rbac.create }}
+            {{- if include "lockstep.hasUsers" $ }}
             - {name: password, mountPath: /etc/lockstep/password, readOnly: true}
             {{- end }}
             {{- include "lockstep.clientMount" . | nindent 12 }}
@@ -148,7 +148,7 @@ spec:
       volumes:
         {{- include "lockstep.tlsVolume" (list . "peer") | nindent 8 }}
         {{- include "lockstep.tlsVolume" (list . "client") | nindent 8 }}
-        {{- if $auth.rbac.create }}
+        {{- if include "lockstep.hasUsers" $ }}
         - name: password
           secret:
             secretName: {{ include "lockstep.passwordSecret" . | quote }}

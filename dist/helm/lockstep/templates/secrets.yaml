@@ -20,13 +20,13 @@ type: kubernetes.io/tls
 data: {{- toYaml $data | nindent 2 }}
 {{- end }}
 
-{{- if and $auth.rbac.create (not $auth.rbac.existingSecret) }}
+{{- if and (include "lockstep.hasUsers" .) (not $auth.rbac.existingSecret) }}
 {{- $key := include "lockstep.passwordKey" . }}
 {{- /* The password outlasts a change of its key, too: the cluster would not learn of a new one. */}}
 {{- $data := lookup "v1" "Secret" .Release.Namespace $name | dig "data" dict }}
 {{- $kept := get $data $key | default (eq (len $data) 1 | ternary (values $data | first) "") }}
 {{- if not (or $kept $auth.rbac.rootPassword) }}
-{{- $advice := "set auth.rbac.existingSecret or auth.rbac.rootPassword" }}
+{{- $advice := "set auth.rbac.existingSecret or auth.rbac.rootPassword, or auth.rbac.create=false" }}
 {{- if or .Values.adoptEtcdData (.Values.startFromSnapshot).enabled }}
 {{- fail (printf "a user root in the existing data keeps its password, so none is generated: %s" $advice) }}
 {{- end }}
