@@ -6,6 +6,7 @@
 //! * A new connection is closed unless it sends a request without waiting for the server's first frame. gRPC's clients
 //!   wait for that frame, so they never use the connection. Clients of pages do not wait, and neither does
 //!   `lockstepctl` at its second attempt.
+//! * That of a [Go client](is_go_client) stays open instead, and gets no frame until the diversion ends.
 //! * A new connection that sends nothing at all is closed soon, even before TLS. The TCP gateway probes for that.
 //! * On a new connection, an application's request is refused with the reason, and ends the connection.
 
@@ -23,6 +24,8 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream::{self, StreamExt};
 use lockstep_host::client::CANNOT_SERVE;
 use lockstep_host::net::acceptor::{Accepted, stays_silent};
+use lockstep_http2::PREFACE;
+use lockstep_http2::frame::SETTINGS;
 use tokio::sync::{SetOnce, watch};
 use tokio::time::sleep;
 use tonic::Status;
@@ -119,6 +122,14 @@ impl Visit {
             pending().await
         }
     }
+}
+
+/// Whether these are the first bytes of grpc-go, whose `SETTINGS` frame is empty. etcd's client dials all its endpoints
+/// at once, so a silent one delays nothing. But each closed connection would lengthen its pause, up to two minutes,
+/// and a client without another endpoint would return that much later than its member. Other libraries try their
+/// endpoints in turn, and need the close.
+pub(super) fn is_go_client(received: &[u8]) -> bool {
+    matches!(received.strip_prefix(PREFACE), Some([0, 0, 0, SETTINGS, ..]))
 }
 
 fn is_applications(kind: Kind, path: &str) -> bool {

@@ -203,7 +203,7 @@ fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
     if host.is_empty() {
         return Ok(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port));
     }
-    let addrs: Vec<SocketAddr> = (host, port).to_socket_addrs()?.collect();
+    let addrs: Vec<SocketAddr> = (host.replacen("%25", "%", 1), port).to_socket_addrs()?.collect();
     let first = addrs.iter().find(|a| a.is_ipv4()).or(addrs.first());
     first.copied().ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such host"))
 }

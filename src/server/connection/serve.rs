@@ -17,7 +17,7 @@ use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use lockstep_host::client::channel::REQUEST_LIMIT;
 use lockstep_host::net::acceptor::{Accepted, TLS_CLIENT, TLS_HANDSHAKE};
 use lockstep_host::net::stream::Stream;
@@ -29,7 +29,7 @@ use tokio::time::{sleep, timeout};
 
 use super::accept::accept_all;
 use super::app::App;
-use super::diversion::Visit;
+use super::diversion::{Visit, is_go_client};
 use super::early::{Early, read_request};
 use super::limits::{self, Account};
 use super::listen::Listener;
@@ -40,8 +40,8 @@ use crate::telemetry::traces::calls::LocalAddress;
 
 /// The client of a new connection must show within this time which version of HTTP it uses.
 const OPENING_LIMIT: Duration = Duration::from_secs(10);
-/// HTTP/1: the time limit for receiving the head of a request. An idle connection is closed after the same time.
-const HEADER_LIMIT: Duration = Duration::from_secs(60);
+/// HTTP/1: the time limit for the head of a request, from its first byte.
+pub(super) const HEADER_LIMIT: Duration = Duration::from_secs(60);
 /// HTTP/1: the maximum number of headers of a request. hyper's default is 100. Go limits only their size.
 const MAX_HEADERS: usize = 1_000;
 /// This constant and the next two are the defaults of gRPC's Go servers.
@@ -138,10 +138,10 @@ async fn accept_loop(
     accept_all(&listener.socket, listener.address(), &slots, options.max_connections, shutdown.clone(), begin).await;
 }
 
-fn text_builder() -> http1::Builder {
+fn text_builder(io: &Text) -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder
-        .timer(TokioTimer::new())
+        .timer(io.head_timer())
         .auto_date_header(false)
         .header_read_timeout(HEADER_LIMIT)
         .max_headers(MAX_HEADERS)
@@ -225,8 +225,15 @@ impl Connection {
                 read = read_request(stream, received) => read?,
             }
         }
-        if self.visit.begin() {
-            timeout(REQUEST_LIMIT, read_request(stream, received)).await??;
+        while self.visit.begin() {
+            match timeout(REQUEST_LIMIT, read_request(stream, received)).await {
+                Err(_) if is_go_client(received) => tokio::select! {
+                    () = self.visit.until(false) => continue,
+                    read = read_request(stream, received) => read?,
+                },
+                read => read??,
+            }
+            break;
         }
         Ok(is_http2)
     }
@@ -300,7 +307,7 @@ impl Connection {
             let answering = requests.respond_to(request);
             async move { Ok::<_, Infallible>(answering.await) }
         });
-        let serving = text_builder().serve_connection(TokioIo::new(io), service).with_upgrades();
+        let serving = text_builder(&io).serve_connection(TokioIo::new(io), service).with_upgrades();
         tokio::pin!(serving);
         tokio::select! {
             biased;

@@ -2,14 +2,18 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use axum::body::Bytes;
+use hyper::rt::{Sleep, Timer};
 use lockstep_host::net::stream::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::limits::Account;
-use super::serve::Presence;
+use super::serve::{HEADER_LIMIT, Presence};
 
 /// How much of a request's head hyper reads before it refuses the request.
 const MAX_HEAD_BYTES: usize = 400 << 10;
@@ -24,12 +28,52 @@ pub(super) struct Text {
     /// What was received since the last answer. All of it may belong to one incomplete head.
     begun: usize,
     charged: usize,
+    reads: HeadTimer,
     _presence: Presence,
+}
+
+/// hyper starts its limit for a head when the connection becomes idle. This timer counts the socket's reads, and starts
+/// the limit with the next one. So idle connections stay open.
+#[derive(Clone, Default)]
+pub(super) struct HeadTimer(Arc<AtomicUsize>);
+
+/// hyper polls this after each read that does not complete a head.
+struct HeadLimit {
+    timer: HeadTimer,
+    earlier_reads: usize,
+    running: Option<Pin<Box<tokio::time::Sleep>>>,
+}
+
+impl Timer for HeadTimer {
+    fn sleep(&self, _: Duration) -> Pin<Box<dyn Sleep>> {
+        Box::pin(HeadLimit { timer: self.clone(), earlier_reads: self.0.load(Ordering::Relaxed), running: None })
+    }
+
+    fn sleep_until(&self, _: Instant) -> Pin<Box<dyn Sleep>> {
+        self.sleep(HEADER_LIMIT)
+    }
+}
+
+impl Sleep for HeadLimit {}
+
+impl Future for HeadLimit {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        if self.timer.0.load(Ordering::Relaxed) == self.earlier_reads {
+            return Poll::Pending;
+        }
+        self.running.get_or_insert_with(|| Box::pin(tokio::time::sleep(HEADER_LIMIT))).as_mut().poll(cx)
+    }
 }
 
 impl Text {
     pub(super) fn new(stream: Stream, received: Bytes, account: Account, presence: Presence) -> Text {
-        Text { stream, received, account, begun: 0, charged: 0, _presence: presence }
+        Text { stream, received, account, begun: 0, charged: 0, reads: HeadTimer::default(), _presence: presence }
+    }
+
+    pub(super) fn head_timer(&self) -> HeadTimer {
+        self.reads.clone()
     }
 
     /// Adjusts the connection's charge. Returns `false` if that exceeds a limit.
@@ -67,6 +111,7 @@ impl AsyncRead for Text {
             }
         };
         if polled.is_ready() {
+            this.reads.0.fetch_add(1, Ordering::Relaxed);
             this.begun = (this.begun + buf.filled().len() - before).min(MAX_HEAD_BYTES);
             if !this.charge() {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));

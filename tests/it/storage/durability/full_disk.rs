@@ -223,6 +223,11 @@ fn check_diverts(cluster: &Cluster, at: usize) {
         answer
     };
     assert_eq!(answer_to(lockstep_http2::PREFACE), "", "gRPC's clients get no connection");
+    let mut of_go = connect(&url);
+    of_go.write_all(&[&lockstep_http2::PREFACE[..], &[0, 0, 0, 4, 0, 0, 0, 0, 0]].concat()).expect("empty settings");
+    of_go.set_read_timeout(Some(Duration::from_secs(1))).expect("a time limit");
+    let held = of_go.read(&mut [0]).expect_err("Go's client gets neither a frame nor a close");
+    assert_eq!(held.kind(), std::io::ErrorKind::WouldBlock);
     let began = std::time::Instant::now();
     assert!(answer_to(b"").is_empty() && began.elapsed() < Duration::from_secs(10), "the gateway's probe is closed");
     let refusal = answer_to(b"POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\n\r\n");
