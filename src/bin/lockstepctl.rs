@@ -8,7 +8,8 @@ use lockstep::ctl;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let mut args = std::env::args_os();
+    // SAFETY: there is no other thread yet.
+    let mut args = unsafe { lockstep_host::os::process::begin() }.iter().cloned();
     let program = ctl::program_name(args.next());
     ExitCode::from(ctl::run(&program, args))
 }

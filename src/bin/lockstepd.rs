@@ -6,7 +6,8 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let args: Vec<_> = std::env::args_os().collect();
+    // SAFETY: there is no other thread yet.
+    let args = unsafe { lockstep_host::os::process::begin() }.to_vec();
     let proxy = lockstep::proxy::main(&args);
     let run = lockstep::proxy::v2::run;
     proxy.unwrap_or_else(|| lockstep::server::start::main_of(args.into_iter(), std::env::vars_os(), run))

@@ -1,6 +1,8 @@
 //! Runs the commands of `watch … -- command` and `lock name command`, with Go's texts for failures. Also catches
 //! the signals that end `lock` and `elect`.
 
+mod family;
+
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
@@ -8,6 +10,7 @@ use std::process::{Command, ExitStatus, Stdio};
 
 use lockstep_host::golang::quote;
 use lockstep_host::os::errno_text;
+use rustix::process::Pid;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::{Failure, code};
@@ -16,7 +19,7 @@ use crate::{Failure, code};
 #[derive(Debug)]
 pub struct Ended {
     pub text: String,
-    /// The exit code of the command, or 255 if a signal has ended it; `None` if the command was not started.
+    /// The exit code of the command, or 255 if a signal has ended it; `None` if it was not started, or stopped.
     pub code: Option<u8>,
 }
 
@@ -30,6 +33,16 @@ pub enum Variables {
 
 /// Runs a command to its end, without standard input. Other tasks of this program continue meanwhile.
 pub async fn run(words: &[Vec<u8>], variables: Vec<(&'static str, String)>, how: Variables) -> Result<(), Ended> {
+    run_while(words, variables, how, None::<std::future::Pending<String>>).await
+}
+
+/// Like [`run`]. If there is a `lost`, the command may run only until that returns a reason, or this program ends.
+pub async fn run_while(
+    words: &[Vec<u8>],
+    variables: Vec<(&'static str, String)>,
+    how: Variables,
+    lost: Option<impl Future<Output = String>>,
+) -> Result<(), Ended> {
     let (name, args) = words.split_first().expect("there is a command");
     let mut command = Command::new(OsStr::from_bytes(name));
     command.args(args.iter().map(|arg| OsStr::from_bytes(arg))).stdin(Stdio::null());
@@ -38,8 +51,23 @@ pub async fn run(words: &[Vec<u8>], variables: Vec<(&'static str, String)>, how:
             command.env(variable, value);
         }
     }
-    let ran = tokio::task::spawn_blocking(move || command.status()).await;
-    match ran.unwrap_or_else(|why| Err(std::io::Error::other(why))) {
+    if lost.is_some() {
+        family::tie(&mut command);
+    }
+    let ran = match command.spawn() {
+        Ok(mut child) => {
+            let pid = Pid::from_child(&child);
+            tokio::select! {
+                ran = tokio::task::spawn_blocking(move || child.wait()) => ran.unwrap_or_else(|why| Err(why.into())),
+                Some(text) = async { Some(lost?.await) } => {
+                    family::stop(pid).await;
+                    return Err(Ended { text, code: None });
+                }
+            }
+        }
+        Err(why) => Err(why),
+    };
+    match ran {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => {
             Err(Ended { text: status_text(status), code: Some(status.code().map_or(255, |code| code as u8)) })

@@ -127,6 +127,9 @@ fn execute(program: &str, args: Vec<Vec<u8>>) -> Result<(), Failure> {
         emit(tree::help(&found.path, program).as_bytes());
         return Ok(());
     }
+    if let Some(text) = tree::surplus(&flags.args, found.command().most_args) {
+        return Err(Failure::new(code::BAD_ARGS, text));
+    }
     let inherited = found.inherited();
     let mut context = Context { program: program.to_string(), flags, inherited, printer: Printer::default() };
     match found.command().action {
@@ -215,6 +218,7 @@ fn root() -> &'static Command {
     ROOT.get_or_init(|| Command {
         name: "lockstepctl",
         usage: "",
+        most_args: usize::MAX,
         short: "A simple command line client for etcd and Lockstep.",
         long: "",
         flags: &[],
@@ -244,11 +248,31 @@ fn offline_root() -> &'static Command {
 }
 
 const fn leaf(name: &'static str, usage: &'static str, short: &'static str, action: Action) -> Command {
-    Command { name, usage, short, long: "", flags: &[], shared: &[], children: &[], action: Some(action) }
+    Command {
+        name,
+        usage,
+        most_args: usize::MAX,
+        short,
+        long: "",
+        flags: &[],
+        shared: &[],
+        children: &[],
+        action: Some(action),
+    }
 }
 
 const fn group(name: &'static str, short: &'static str, children: &'static [Command]) -> Command {
-    Command { name, usage: "<subcommand>", short, long: "", flags: &[], shared: &[], children, action: None }
+    Command {
+        name,
+        usage: "<subcommand>",
+        most_args: usize::MAX,
+        short,
+        long: "",
+        flags: &[],
+        shared: &[],
+        children,
+        action: None,
+    }
 }
 
 const VERSION: Command = leaf("version", "", "Prints the version", Action::Run(version_command::run));
@@ -278,7 +302,7 @@ const SNAPSHOT_COMMANDS: &[Command] = &[
 const DEFRAG: Command = Command {
     flags: defrag::FLAGS,
     shared: endpoint::SHARED,
-    ..leaf("defrag", "", "Defragments the stores of the members at the endpoints", Action::Run(defrag::run))
+    ..leaf("defrag", "", "Defragments the stores of the members at the endpoints", Action::Run(defrag::run)).at_most(0)
 };
 
 const IMPORT: Command = Command {
@@ -363,6 +387,7 @@ const LOG_COMMANDS: &[Command] = &[Command {
     flags: log::DUMP_FLAGS,
     long: log::DUMP_LONG,
     ..leaf("dump", "--data-dir {dir} [options]", "Shows the log of a stopped member", Action::Run(log::dump_log))
+        .at_most(0)
 }];
 
 const PKI: Command = group("pki", "Certificates", PKI_COMMANDS);
@@ -414,7 +439,7 @@ static OFFLINE: &[Command] = &[
 static CHILDREN: &[Command] = &[
     Command {
         flags: get::FLAGS,
-        ..leaf("get", "[options] <key> [range_end]", "Gets a key or a range of keys", Action::Run(get::run))
+        ..leaf("get", "[options] <key> [range_end]", "Gets a key or a range of keys", Action::Run(get::run)).at_most(2)
     },
     Command {
         flags: put::FLAGS,
@@ -425,6 +450,7 @@ static CHILDREN: &[Command] = &[
             "Stores a value under a key",
             Action::Run(put::run),
         )
+        .at_most(2)
     },
     Command {
         flags: del::FLAGS,
@@ -459,14 +485,15 @@ static CHILDREN: &[Command] = &[
             "endpoint",
             "Status of single endpoints",
             &[
-                leaf("health", "", "Checks whether endpoints are healthy", Action::Run(endpoint::health)),
+                leaf("health", "", "Checks whether endpoints are healthy", Action::Run(endpoint::health)).at_most(0),
                 Command {
                     long: endpoint::STATUS_LONG,
-                    ..leaf("status", "", "Prints the status of endpoints", Action::Run(endpoint::status))
+                    ..leaf("status", "", "Prints the status of endpoints", Action::Run(endpoint::status)).at_most(0)
                 },
                 Command {
                     flags: endpoint::HASHKV_FLAGS,
                     ..leaf("hashkv", "", "Prints the hash of each endpoint's history", Action::Run(endpoint::hashkv))
+                        .at_most(0)
                 },
             ],
         )
@@ -507,7 +534,7 @@ static CHILDREN: &[Command] = &[
                 flags: lease::TIMETOLIVE_FLAGS,
                 ..leaf("timetolive", "<leaseID> [options]", "Shows a lease", Action::Run(lease::timetolive))
             },
-            leaf("list", "", "Lists all leases", Action::Run(lease::list)),
+            leaf("list", "", "Lists all leases", Action::Run(lease::list)).at_most(0),
             Command {
                 flags: lease::KEEP_ALIVE_FLAGS,
                 ..leaf("keep-alive", "[options] <leaseID>", "Keeps a lease alive", Action::Run(lease::keepalive))
@@ -531,7 +558,7 @@ static CHILDREN: &[Command] = &[
             Command {
                 flags: member::LIST_FLAGS,
                 long: member::LIST_LONG,
-                ..leaf("list", "", "Lists all members of the cluster", Action::Run(member::list))
+                ..leaf("list", "", "Lists all members of the cluster", Action::Run(member::list)).at_most(0)
             },
             leaf("promote", "<memberID>", "Promotes a learner to a voting member", Action::Run(member::promote)),
             commands::replace::COMMAND,
@@ -654,6 +681,7 @@ static CHILDREN: &[Command] = &[
                     "Grants a permission to a role",
                     Action::Run(role::grant_permission),
                 )
+                .at_most(4)
             },
             Command {
                 flags: role::REVOKE_FLAGS,
@@ -664,6 +692,7 @@ static CHILDREN: &[Command] = &[
                     "Revokes a permission from a role",
                     Action::Run(role::revoke_permission),
                 )
+                .at_most(3)
             },
         ],
     ),
@@ -673,7 +702,7 @@ static CHILDREN: &[Command] = &[
         &[
             Command {
                 flags: check::PERF_FLAGS,
-                ..leaf("perf", "[options]", "Checks the cluster's performance", Action::Run(check::perf))
+                ..leaf("perf", "[options]", "Checks the cluster's performance", Action::Run(check::perf)).at_most(0)
             },
             Command {
                 flags: check::DATASCALE_FLAGS,
@@ -684,6 +713,7 @@ static CHILDREN: &[Command] = &[
                     "Checks the memory usage for a data size",
                     Action::Run(check::datascale),
                 )
+                .at_most(0)
             },
         ],
     ),
@@ -699,7 +729,7 @@ static CHILDREN: &[Command] = &[
                 Action::Run(downgrade::validate),
             ),
             leaf("enable", "<TARGET_VERSION>", "Starts a downgrade to a version", Action::Run(downgrade::enable)),
-            leaf("cancel", "", "Cancels a downgrade", Action::Run(downgrade::cancel)),
+            leaf("cancel", "", "Cancels a downgrade", Action::Run(downgrade::cancel)).at_most(0),
         ],
     ),
     leaf("options", "", "Shows the global flags", Action::Run(options::run)),

@@ -15,6 +15,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use lockstep_host::os::shares;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
@@ -63,7 +64,7 @@ impl Output {
                 let shown = part.display();
                 let failed = |error: io::Error| format!("could not open {shown} (open {shown}: {})", reason(&error));
                 let file = options.open(&part).map_err(failed)?;
-                if file.try_lock().is_err() || !is_named(&file, &part) {
+                if !shares::lock(&file).map_err(failed)? || !is_named(&file, &part) {
                     return Err(format!("could not open {shown}: another command is writing it"));
                 }
                 file.set_len(0).map_err(failed)?;
@@ -112,8 +113,7 @@ impl Output {
         }
         let above = above(target).to_owned();
         self.part = None;
-        let synced = File::open(&above).and_then(|above| above.sync_all());
-        synced.map_err(|error| format!("sync {}: {}", above.display(), reason(&error)))
+        shares::sync_folder(&above).map_err(|error| format!("sync {}: {}", above.display(), reason(&error)))
     }
 
     /// Returns a function that prints messages for the user: on standard output or, if the file is written there,

@@ -17,6 +17,8 @@ pub static LONG: &str = "Waits for the lock, prints the key that holds it, and r
 A command is run while the lock is held, with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment:
 
 $ lock name -- sh -c 'echo \"$ETCD_LOCK_KEY\"'
+
+If the lease may have expired, the command and its children are stopped, and the exit code is 1.
 ";
 
 pub fn run(context: &mut Context) -> Result<(), Failure> {
@@ -58,8 +60,17 @@ async fn hold(context: &mut Context, client: &Client) -> Result<(), Failure> {
     if !command.is_empty() {
         let key = String::from_utf8_lossy(&contender.key).into_owned();
         let variables = vec![("ETCD_LOCK_KEY", key), ("ETCD_LOCK_REV", revision.to_string())];
-        let ended = exec::run(command, variables, Variables::Keep).await;
-        let unlocked = contender.unlock().await;
+        let mut is_lost = false;
+        let lost = async {
+            session.expired().await;
+            is_lost = true;
+            "session expired: another client may hold the lock, so the command was stopped; a longer --ttl outlasts \
+             longer outages"
+                .to_owned()
+        };
+        let ended = exec::run_while(command, variables, Variables::Keep, Some(lost)).await;
+        // The cluster may be out of reach, and the key ends with its lease.
+        let unlocked = if is_lost { Ok(()) } else { contender.unlock().await };
         ended.map_err(|ended| Failure::new(ended.code.unwrap_or(code::ERROR), ended.text))?;
         return unlocked.map_err(error);
     }

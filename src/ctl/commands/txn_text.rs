@@ -11,16 +11,17 @@ use lockstep_proto::etcdserverpb::{Compare, RequestOp};
 
 use super::{del, get, put};
 use crate::flags::Flags;
+use crate::tree::surplus;
 use crate::{Failure, code, program_help};
 
 /// Parses a line of the first section, which is a compare.
-pub(super) fn parse_compare(line: &[u8]) -> Result<Compare, Failure> {
-    compare(line).map_err(|failure| explained(failure, line))
+pub(super) fn parse_compare(line: &[u8], number: usize) -> Result<Compare, Failure> {
+    compare(line, number).map_err(|failure| explained(failure, line))
 }
 
 /// Parses a line of the second or third section, which is a request.
-pub(super) fn parse_request(line: &[u8]) -> Result<RequestOp, Failure> {
-    request(line).map_err(|failure| explained(failure, line))
+pub(super) fn parse_request(line: &[u8], number: usize) -> Result<RequestOp, Failure> {
+    request(line, number).map_err(|failure| explained(failure, line))
 }
 
 /// If the line has a typographic quote or space that only looks like the right character, adds that to the error.
@@ -29,7 +30,12 @@ fn explained(failure: Failure, line: &[u8]) -> Failure {
     Failure { message: failure.message.map(|message| format!("{message} ({why})")), ..failure }
 }
 
-fn compare(line: &[u8]) -> Result<Compare, Failure> {
+/// The error for input that etcdctl would drop in silence.
+pub(super) fn dropped(number: usize, why: &str) -> Failure {
+    Failure::new(code::INVALID_INPUT, format!("line {number}: {why}"))
+}
+
+fn compare(line: &[u8], line_number: usize) -> Result<Compare, Failure> {
     let fail = |text: String| Err(Failure::new(code::INVALID_INPUT, text));
     let shown = String::from_utf8_lossy(line);
     let Some(open) = line.iter().position(|&b| b == b'(') else {
@@ -65,6 +71,11 @@ fn compare(line: &[u8]) -> Result<Compare, Failure> {
             return fail(format!("malformed comparison: {shown} (unknown operator {other}; use =, !=, > or <)"));
         }
     };
+    scan.skip_space();
+    if !scan.rest.is_empty() {
+        let why = format!("{} would be ignored: give each compare a line of its own", quote(scan.rest));
+        return Err(dropped(line_number, &why));
+    }
     Ok(Compare {
         result: result.into(),
         target: target.into(),
@@ -140,9 +151,9 @@ fn literal_length(text: &[u8]) -> Option<usize> {
     None
 }
 
-fn request(line: &[u8]) -> Result<RequestOp, Failure> {
+fn request(line: &[u8], number: usize) -> Result<RequestOp, Failure> {
     let shown = String::from_utf8_lossy(line);
-    let words = words(line)?;
+    let words = words(line, number)?;
     let [name, rest @ ..] = words.as_slice() else {
         return Err(Failure::new(code::INVALID_INPUT, format!("invalid txn compare request: {shown}")));
     };
@@ -169,12 +180,15 @@ fn request(line: &[u8]) -> Result<RequestOp, Failure> {
         "get" => Request::RequestRange(get::request(&flags)?),
         _ => Request::RequestDeleteRange(del::request(&flags)?),
     };
-    Ok(RequestOp { request: Some(request) })
+    match surplus(&flags.args, 2) {
+        Some(why) => Err(dropped(number, &why)),
+        None => Ok(RequestOp { request: Some(request) }),
+    }
 }
 
 /// Splits a line into words. A word is `"double quoted"` with Go's escapes, `'single quoted'` without escapes, or
-/// any other text up to the next space. An opening quote without a closing quote is ignored.
-pub(super) fn words(line: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
+/// any other text up to the next space.
+pub(super) fn words(line: &[u8], number: usize) -> Result<Vec<Vec<u8>>, Failure> {
     let mut words = Vec::new();
     let mut at = 0;
     while at < line.len() {
@@ -185,6 +199,11 @@ pub(super) fn words(line: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
             byte if byte.is_ascii_whitespace() => 0,
             _ => rest.iter().position(u8::is_ascii_whitespace).unwrap_or(rest.len()),
         };
+        let ends_word = length > 0 && rest.get(length).is_none_or(u8::is_ascii_whitespace);
+        if matches!(rest[0], b'"' | b'\'') && !ends_word {
+            let why = format!("the quotes of {} do not enclose one word: escape those inside it", quote(rest));
+            return Err(dropped(number, &why));
+        }
         if length == 0 {
             at += 1;
             continue;

@@ -103,13 +103,12 @@ impl WatchArgs {
 
     fn request(&self, flags: &Flags) -> Result<WatchCreateRequest, &'static str> {
         let prefix = flags.bool("prefix");
-        // As in etcdctl, the second argument is the range end only if no third follows. With three or more
-        // arguments, all but the key are ignored.
         let (key, end) = match self.keys.as_slice() {
             [] => return Err("bad number of arguments"),
             [_, _] if prefix => return Err("`range_end` and `--prefix` are mutually exclusive"),
             [key, end] => (key, Some(end.as_slice())),
-            [key, ..] => (key, None),
+            [key] => (key, None),
+            _ => return Err("bad number of arguments (a watch has one key or range, and a command follows --)"),
         };
         let (key, range_end) = widen(key, end, prefix, false);
         Ok(WatchCreateRequest {
@@ -127,6 +126,7 @@ async fn interactive(client: &Client, printer: &Printer, ranges: &[Vec<u8>]) -> 
     let watches = Watches::of(client);
     let mut lines = lines_of_stdin();
     let (failures, mut failed) = mpsc::unbounded_channel();
+    let mut number = 0;
     loop {
         let line = tokio::select! {
             Some(failure) = failed.recv() => return Err(failure),
@@ -135,7 +135,8 @@ async fn interactive(client: &Client, printer: &Printer, ranges: &[Vec<u8>]) -> 
         let line =
             line.map_err(|why| Failure::new(code::INVALID_INPUT, format!("error reading watch request line: {why}")))?;
         let shown = String::from_utf8_lossy(&line);
-        let words = words(trim(&line))?;
+        number += 1;
+        let words = words(trim(&line), number)?;
         match words.first().map(Vec::as_slice) {
             None => say_error(&format!("Invalid command: {shown} (watch and progress supported)")),
             Some(b"watch") if words.len() < 2 && ranges.is_empty() => {

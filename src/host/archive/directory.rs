@@ -16,6 +16,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lockstep_core::ports::bucket::{Error, Listed};
+
+use crate::os::shares::sync_folder;
 use parking_lot::Mutex;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
@@ -135,7 +137,7 @@ impl Objects for Directory {
                 );
             }
             for folder in folders {
-                absent_is_fine(sync_dir(&folder)).map_err(failed("syncing", &folder))?;
+                absent_is_fine(sync_folder(&folder)).map_err(failed("syncing", &folder))?;
                 // Only an empty folder can be removed.
                 let _ = folder.ancestors().take_while(|folder| *folder != root).try_for_each(fs::remove_dir);
             }
@@ -221,7 +223,7 @@ fn link(from: &Path, to: &Path) -> io::Result<()> {
              a bucket",
         ));
     }
-    linked.and_then(|()| sync_dir(parent))
+    linked.and_then(|()| sync_folder(parent))
 }
 
 /// Creates the folders above a path, durably.
@@ -230,7 +232,7 @@ fn make_parent(path: &Path) -> io::Result<&Path> {
     if !parent.is_dir() {
         let above = make_parent(parent)?;
         DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
-        sync_dir(above)?;
+        sync_folder(above)?;
     }
     Ok(parent)
 }
@@ -242,10 +244,6 @@ fn remove_abandoned(folder: &Path) {
             let _ = fs::remove_file(entry.path());
         }
     }
-}
-
-fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
 }
 
 fn absent_is_fine<T>(result: io::Result<T>) -> io::Result<Option<T>> {

@@ -48,6 +48,7 @@ pub fn keep_alive(client: &Client, id: i64) -> UnboundedReceiver<LeaseKeepAliveR
             client.settings.dialing.dialer.timeout.map_or(Duration::from_secs(5), |t| t + Duration::from_secs(1));
         let mut keeper = Keeper { client, id, answers, deadline: Instant::now() + first_limit };
         loop {
+            let sent = Instant::now();
             let over = timeout_at(keeper.deadline, keeper.opened()).await;
             let stream = match over {
                 Err(_) => return,
@@ -58,7 +59,7 @@ pub fn keep_alive(client: &Client, id: i64) -> UnboundedReceiver<LeaseKeepAliveR
                     continue;
                 }
             };
-            match keeper.keep(stream).await {
+            match keeper.keep(stream, sent).await {
                 Some(status) => drop(keeper.client.log_in_again(keeper.client.handle_failure(status)).await),
                 None => return,
             }
@@ -114,10 +115,11 @@ impl Keeper {
     }
 
     /// Keeps the lease alive until the stream fails, and returns the status of the stream. Returns `None` if the
-    /// lease has ended or may have ended, or if nobody receives the responses any more.
-    async fn keep(&mut self, (up, mut stream): Opened) -> Option<Status> {
-        // The time of the next request.
-        let mut next = never();
+    /// lease has ended or may have ended, or if nobody receives the responses any more. The first request was not
+    /// `sent` earlier.
+    async fn keep(&mut self, (up, mut stream): Opened, sent: Instant) -> Option<Status> {
+        // The times of the last request and of the next one.
+        let (mut sent, mut next) = (sent, never());
         loop {
             tokio::select! {
                 answer = stream.message() => {
@@ -131,15 +133,14 @@ impl Keeper {
                     }
                     self.client.note_answer();
                     let ttl = Duration::from_secs(answer.ttl as u64);
-                    let now = Instant::now();
-                    next = now.checked_add(ttl / 3).unwrap_or_else(never);
-                    self.deadline = now.checked_add(ttl).unwrap_or_else(never);
+                    next = sent.checked_add(ttl / 3).unwrap_or_else(never);
+                    self.deadline = sent.checked_add(ttl).unwrap_or_else(never);
                     if self.answers.send(answer).is_err() {
                         return None;
                     }
                 }
                 () = sleep_until(next) => {
-                    next = never();
+                    (sent, next) = (Instant::now(), never());
                     let _ = up.send(LeaseKeepAliveRequest { id: self.id });
                 }
                 () = sleep_until(self.deadline) => return None,

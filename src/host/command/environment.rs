@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use super::{Failure, say_error};
 use crate::golang::{log_string, now_iso8601};
+use crate::os::process::masked;
 use crate::pflag::{Flag, Flags};
 
 impl Flag {
@@ -64,7 +65,8 @@ impl Flags {
     pub fn show(&self, inherited: &[&'static Flag]) -> Vec<String> {
         let mut flags = inherited.to_vec();
         flags.sort_by_key(|flag| flag.name);
-        flags.iter().map(|flag| format!("{}={}", flag.variable(), self.value(flag.name).show())).collect()
+        let shown = |flag: &Flag| masked(flag.name.as_bytes(), self.value(flag.name).show().as_bytes());
+        flags.iter().map(|flag| format!("{}={}", flag.variable(), String::from_utf8_lossy(&shown(flag)))).collect()
     }
 }
 

@@ -14,17 +14,18 @@ pub fn heap_bytes() -> Option<u64> {
     kib.trim().parse::<u64>().ok()?.checked_mul(1 << 10)
 }
 
-/// The lowest limit of this process's control group and of those above it.
+/// The lowest limit of this process's control group and of those above it. `memory.high` only throttles it.
 pub fn limit_bytes() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     let files = groups.lines().filter_map(|line| match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-        [_, "", group] => Some(("/sys/fs/cgroup", group, "memory.max")),
+        [_, "", group] => Some(("/sys/fs/cgroup", group, &["memory.max", "memory.high"][..])),
         [_, controllers, group] if controllers.split(',').any(|controller| controller == "memory") => {
-            Some(("/sys/fs/cgroup/memory", group, "memory.limit_in_bytes"))
+            Some(("/sys/fs/cgroup/memory", group, &["memory.limit_in_bytes"][..]))
         }
         _ => None,
     });
     // A container may see its own group as the root, although the path names it as the host does.
+    let files = files.flat_map(|(root, group, names)| names.iter().map(move |file| (root, group, file)));
     let limits = files.flat_map(|(root, group, file)| {
         let read = move |group: &Path| fs::read_to_string(format!("{root}{}/{file}", group.display())).ok();
         Path::new(group).ancestors().filter_map(read)

@@ -7,6 +7,8 @@
 //! cached_reads  reads that do not wait for a disk
 //! disk_space    retries writes on a full disk
 //! backup_dir    lists a folder of scheduled backups
+//! shares        locks and syncs in folders for backups, as far as they can
+//! process       hides secrets from the process list, and sets up the resolver
 //! memory        the heap of the process, and its limit
 //! memory_lock   keeps the process from being swapped out
 //! queue         the messages that wait for a thread
@@ -34,8 +36,10 @@ pub mod memory_lock {
 }
 pub mod names;
 pub mod open_files;
+pub mod process;
 pub mod queue;
 pub mod replace;
+pub mod shares;
 pub mod steps;
 mod sync;
 

@@ -25,7 +25,7 @@ pub(super) fn start_again(recovers: bool) -> std::io::Error {
         super::signals::end_if_asked();
     }
     log::flush();
-    let mut args = std::env::args_os();
+    let mut args = lockstep_host::os::process::arguments().iter().cloned();
     let program = std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
     let mut command = Command::new(program);
     command.arg0(args.next().unwrap_or_default()).args(args);

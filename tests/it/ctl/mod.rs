@@ -1,6 +1,7 @@
 //! `lockstepctl` as a replacement for etcdctl. Commands that etcdctl lacks are tested with their features.
 
 pub mod conformance;
+pub mod faithful;
 pub mod help;
 pub mod mirror;
 pub mod missing;

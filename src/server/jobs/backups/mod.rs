@@ -19,7 +19,7 @@
 mod source;
 mod watchdog;
 
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -32,6 +32,7 @@ use lockstep_core::interop::backup::{self, expired};
 use lockstep_host::os::backup_dir::{list, newest_of};
 use lockstep_host::os::disk::free_bytes;
 use lockstep_host::os::errno_text;
+use lockstep_host::os::shares;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tracing::{error, info, warn};
@@ -106,6 +107,8 @@ pub struct Backups {
     /// The time at which the last requested backup ended. The mutex is locked while a requested backup is being
     /// taken.
     asked: Mutex<Option<Instant>>,
+    /// All that is known of a folder that cannot be listed.
+    last_taken: Mutex<Option<(Backup, u64)>>,
     watchdog: Arc<Watchdog>,
     request_threads: Arc<Semaphore>,
 }
@@ -114,7 +117,15 @@ impl Backups {
     pub fn new(node: Arc<Node>, schedule: Schedule) -> Backups {
         let watchdog = Arc::new(Watchdog::new(schedule.interval.saturating_mul(10).min(MAX_HANG)));
         let request_threads = Arc::new(Semaphore::new(REQUEST_THREADS));
-        Backups { node, schedule, failed: Mutex::default(), asked: Mutex::default(), watchdog, request_threads }
+        Backups {
+            node,
+            schedule,
+            failed: Mutex::default(),
+            asked: Mutex::default(),
+            last_taken: Mutex::default(),
+            watchdog,
+            request_threads,
+        }
     }
 
     pub fn interval(&self) -> Duration {
@@ -201,9 +212,14 @@ impl Backups {
     /// The backups of this cluster in this member's folder, each with its size in bytes, oldest first.
     pub fn list(&self) -> Result<Vec<(Backup, u64)>, Error> {
         let dir = &self.schedule.dir;
-        let mut found = match list(dir) {
+        let mut found = match shares::unless_unsupported(list(dir)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            found => found.map_err(|source| Error::Io { doing: "reading", path: dir.clone(), source })?,
+            Ok(None) => Vec::from_iter(*self.last_taken.lock()),
+            found => found.map(Option::unwrap_or_default).map_err(|source| Error::Io {
+                doing: "reading",
+                path: dir.clone(),
+                source,
+            })?,
         };
         found.retain(|(backup, _)| backup.cluster_id == self.node.cluster_id);
         Ok(found)
@@ -295,7 +311,8 @@ impl Backups {
         verified.map_err(|source| Error::Verify { path: path.clone(), source })?;
         let target = dir.join(backup.to_string());
         fs::rename(path, &target).map_err(io("renaming"))?;
-        sync_dir(dir)?;
+        shares::sync_folder(dir).map_err(|source| Error::Io { doing: "syncing", path: dir.clone(), source })?;
+        *self.last_taken.lock() = Some((backup, bytes));
         Ok((backup, bytes))
     }
 
@@ -458,18 +475,14 @@ fn lock(dir: &Path) -> Result<File, Error> {
     let file = options.write(true).create(true).truncate(false).mode(0o600).open(&path);
     let failed = |source| Error::Io { doing: "locking", path: path.clone(), source };
     let file = file.map_err(failed)?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(Error::Busy(dir.to_owned())),
-        Err(TryLockError::Error(source)) => Err(failed(source)),
-    }
+    if shares::lock(&file).map_err(failed)? { Ok(file) } else { Err(Error::Busy(dir.to_owned())) }
 }
 
 /// Removes backups that a killed process has left unfinished. The caller holds the lock, so no other process is
 /// writing them.
 fn remove_unfinished(dir: &Path) -> Result<(), Error> {
     let io = |doing| move |source| Error::Io { doing, path: dir.to_owned(), source };
-    for entry in fs::read_dir(dir).map_err(io("reading"))? {
+    for entry in shares::unless_unsupported(fs::read_dir(dir)).map_err(io("reading"))?.into_iter().flatten() {
         let name = entry.map_err(io("reading"))?.file_name();
         let is_ours = name.to_str().and_then(|name| name.strip_prefix(UNFINISHED)).and_then(Backup::parse).is_some();
         if is_ours {
@@ -490,11 +503,6 @@ fn check_free_space(dir: &Path, bytes: u64, is_asked: bool) -> Result<(), Error>
         return Err(Error::NoSpace { dir: dir.to_owned(), free, wanted, bytes, is_asked });
     }
     Ok(())
-}
-
-fn sync_dir(dir: &Path) -> Result<(), Error> {
-    let synced = File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(|source| Error::Io { doing: "syncing", path: dir.to_owned(), source })
 }
 
 /// Drops the file from the page cache, as far as the system allows, so that the verification reads the disk.

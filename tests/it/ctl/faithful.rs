@@ -1,0 +1,80 @@
+//! A command drops neither input nor its lock in silence, and shows no secret.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::process::Stdio;
+
+use crate::util::cluster::Cluster;
+use crate::util::ctl::Ctl;
+use crate::util::process;
+use crate::util::wait::eventually;
+
+#[test]
+fn input_that_would_be_dropped_is_refused() {
+    let cluster = Cluster::lockstep(1, &["--enable-v2"]);
+    let ctl = Ctl::of(&cluster);
+    for (text, says) in [
+        ("value(\"a\") = \"free\"\n\n\nput a mine\n\nget a\n\n", "line 6: the transaction has ended"),
+        ("mod(\"a\") = \"0\" && mod(\"b\") = \"1\"\n\nput a 1\n\n\n", "line 1: \"&& mod"),
+        ("\nput a \"{\"on\":true}\"\n\n\n", "line 2: the quotes"),
+        ("\nput b 1\nput a 'open\n\n\n", "line 3: the quotes"),
+        ("\nput a two words\n\n\n", "line 2: the argument \"words\""),
+    ] {
+        fs::write(cluster.dir().join("input"), text).expect("a file");
+        let input = fs::File::open(cluster.dir().join("input")).expect("the file");
+        let ended = ctl.command("txn").stdin(input).output().expect("lockstepctl runs");
+        let said = String::from_utf8_lossy(&ended.stderr);
+        assert!(!ended.status.success() && said.contains(says), "{text:?}: {said}");
+    }
+    for line in ["put a two words", "get a b c", "defrag http://other:2379", "role grant-permission r read a b c"] {
+        ctl.fails(line, "would be ignored");
+    }
+    Ctl::of(&cluster).with("ETCDCTL_API", "2").fails("set /a two words", "would be ignored");
+    assert_eq!(ctl.revision(), 1);
+
+    // A program keeps its pipe open while it waits for the result.
+    let mut txn = ctl.command("txn").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("lockstepctl runs");
+    let (mut input, mut said) = (txn.stdin.take().expect("a pipe"), String::new());
+    input.write_all(b"\nput a 1\n\n\n\n").expect("the input");
+    txn.stdout.take().expect("a pipe").read_to_string(&mut said).expect("the output");
+    assert!(txn.wait().expect("its end").success() && said.starts_with("SUCCESS"), "{said}");
+}
+
+#[test]
+fn a_command_ends_with_its_lock() {
+    let cluster = Cluster::lockstep(1, &[]);
+    let (ctl, pid_file) = (Ctl::of(&cluster), cluster.dir().join("pid"));
+    let start = |script: &str| {
+        let _ = fs::remove_file(&pid_file);
+        fs::write(cluster.dir().join("job"), script).expect("a script");
+        let holder = process::start(ctl.command("lock --ttl=3 job -- sh job"));
+        let pid: u32 = eventually("the command", || fs::read_to_string(&pid_file).ok()?.trim().parse().ok());
+        (holder, move || fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty()))
+    };
+    let (holder, runs) = start("echo $$ > pid; exec sleep 600");
+    holder.signal(libc::SIGKILL);
+    eventually("the end of the command", || !runs());
+
+    let (mut holder, runs) = start("trap '' TERM; sleep 600 & echo $! > pid; wait");
+    cluster.members[0].signal(libc::SIGSTOP);
+    assert_eq!(holder.wait_end().code(), Some(1));
+    assert!(holder.log().contains("session expired"));
+    eventually("the end of the command's child", || !runs());
+    cluster.members[0].signal(libc::SIGCONT);
+}
+
+#[test]
+fn secrets_are_in_neither_the_process_list_nor_the_debug_output() {
+    let cluster = Cluster::lockstep(1, &[]);
+    let ctl = Ctl::of(&cluster);
+    ["user add root:hunter2", "auth enable"].iter().for_each(|line| drop(ctl.ok(line)));
+    for login in ["--user root:hunter2", "--user=root:hunter2", "--user root --password hunter2"] {
+        let holder = process::start(ctl.command(&format!("--debug {login} lock name")));
+        eventually("the lock", || holder.log().contains("name/"));
+        let line = fs::read_to_string(format!("/proc/{}/cmdline", holder.pid())).expect("the command line");
+        assert!(line.contains("root") && holder.log().contains("ETCDCTL_USER=root"), "{line}");
+        assert!(!line.contains("hunter2") && !holder.log().contains("hunter2"), "{line}");
+        holder.signal(libc::SIGTERM);
+        eventually("the release", || ctl.ok("--user root:hunter2 get name/ --prefix").is_empty());
+    }
+}
