@@ -19,8 +19,11 @@ jobs:
     timeout-minutes: 120
     container:
       # The tests use Debian 12's etcd 3.4. Some of them mount small disks, or make network namespaces.
-      image: rust:1.95-bookworm
+      image: rust:1.95.0-bookworm
       options: --init --privileged
+      # Otherwise rust-toolchain.toml selects the newest release.
+      env:
+        RUSTUP_TOOLCHAIN: 1.95.0
     steps:
       - uses: actions/checkout@v4
         with:

@@ -33,8 +33,10 @@ getent passwd lockstep >/dev/null ||
 %post
 # Only a new installation gets the defaults of this release.
 if [ "$1" = 1 ] && [ ! -e /etc/lockstep/lockstepd.conf ]; then
-    install -m 644 /usr/share/lockstep/lockstepd.conf /etc/lockstep
+    install -m 640 -g lockstep /usr/share/lockstep/lockstepd.conf /etc/lockstep
 fi
+# The settings can have the keys of a bucket, and earlier releases let everybody read them.
+[ ! -e /etc/lockstep/lockstepd.conf ] || chmod o-rwx /etc/lockstep/lockstepd.conf
 
 %preun
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
@@ -53,7 +55,7 @@ fi
 /usr/share/man/man8/lockstepd.8.gz
 /usr/share/lockstep
 %dir /etc/lockstep
-%ghost %config(noreplace) %attr(644, root, root) /etc/lockstep/lockstepd.conf
+%ghost %config(noreplace) %attr(640, root, lockstep) /etc/lockstep/lockstepd.conf
 %dir %attr(700, lockstep, lockstep) /var/lib/lockstep
 %dir %attr(700, lockstep, lockstep) /var/backups/lockstep
 

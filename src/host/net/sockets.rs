@@ -95,6 +95,8 @@ pub(super) async fn resolve(text: &str, limit: Duration, from: Option<IpAddr>) -
     };
     // As in Go's dialer, an empty host means the local host.
     let host = if host.is_empty() { "127.0.0.1" } else { host };
+    // A URL escapes the `%` before the zone of an IPv6 address.
+    let host = &*host.replacen("%25", "%", 1);
     let found = match timeout(limit, tokio::net::lookup_host((host, port))).await {
         Ok(found) => found.map_err(|error| format!("tcp: {}", lookup_failure(host, &error)))?,
         Err(_) => return Err(format!("tcp: lookup {host}: i/o timeout")),

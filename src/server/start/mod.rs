@@ -64,6 +64,9 @@ use crate::auth::passwords;
 use crate::config::{self, Config, Failed, Loaded, Note, Stop, help};
 use crate::telemetry::log::{self, FATAL, LogConfig};
 
+const NO_THREADS: &str = "this process cannot start a thread: raise its limit of processes, or upgrade a Docker before \
+                          20.10.10, which forbids the system call clone3";
+
 /// Reads the configuration, starts logging, and runs the member until it stops.
 pub fn main(args: impl Iterator<Item = OsString>, env: impl Iterator<Item = (OsString, OsString)>) -> ExitCode {
     main_of(args, env, |config| run(config).map_err(|error| error.to_string()))
@@ -126,11 +129,12 @@ fn refuse(program: &str, args: &[String], failed: Failed) -> ExitCode {
             (1, String::new(), String::new())
         }
         Stop::Refused(error) => {
-            let _ = log::init(&LogConfig::default());
+            // The log needs a thread.
+            let unlogged = log::init(&LogConfig::default()).err().map(|_| format!("{error}\n{NO_THREADS}\n"));
             log_notes(&failed.notes);
             tracing::info!("args" = ?log::json(&config::flags::without_secrets(args)), "Running: ");
             tracing::warn!(error, "failed to verify flags");
-            (1, String::new(), String::new())
+            (1, String::new(), unlogged.unwrap_or_default())
         }
     };
     // Write errors are ignored: in `lockstepd --help | head`, `head` closes the pipe early.

@@ -2,13 +2,16 @@
 
 mod page;
 
+use std::io::Read;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::header;
+use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
+use flate2::Compression;
+use flate2::bufread::GzEncoder;
 
 use crate::node::Node;
 use crate::peer::Transport;
@@ -25,8 +28,20 @@ pub(crate) fn before_boot(metrics: &Metrics) -> Response {
     ([(header::CONTENT_TYPE, KIND)], metrics.page_with(page::presence(true, false))).into_response()
 }
 
-async fn page(State((node, transport)): State<(Arc<Node>, Transport)>) -> Response {
-    ([(header::CONTENT_TYPE, KIND)], node.telemetry.metrics.page(&node, &transport)).into_response()
+async fn page(State((node, transport)): State<(Arc<Node>, Transport)>, asked: HeaderMap) -> Response {
+    let page = node.telemetry.metrics.page(&node, &transport);
+    let accepted = asked.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let is_gzip = |item: &str| match item.trim().split_once(";q=") {
+        Some((name, weight)) => name == "gzip" && weight.parse() != Ok(0.0),
+        None => item.trim() == "gzip",
+    };
+    let mut packed = Vec::new();
+    if accepted.split(',').any(is_gzip)
+        && GzEncoder::new(&page[..], Compression::fast()).read_to_end(&mut packed).is_ok()
+    {
+        return ([(header::CONTENT_TYPE, KIND), (header::CONTENT_ENCODING, "gzip")], packed).into_response();
+    }
+    ([(header::CONTENT_TYPE, KIND)], page).into_response()
 }
 
 impl Metrics {
