@@ -61,3 +61,5 @@ pub use self::released::{embed, proxy, server};
 #[doc(hidden)]
 pub use self::released::{golang, pflag};
 pub use self::released::{interop, member, mvcc, ports, wal};
+#[cfg(any(feature = "server", feature = "ctl"))]
+pub use lockstep_host::os::process::begin as begin_process;

@@ -9,7 +9,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     // SAFETY: there is no other thread yet.
-    let mut args = unsafe { lockstep_host::os::process::begin() }.iter().cloned();
+    let mut args = unsafe { lockstep::begin_process() }.iter().cloned();
     let program = ctl::program_name(args.next());
     ExitCode::from(ctl::run(&program, args))
 }

@@ -12,13 +12,13 @@ const HALF_A_HEAD: &[u8] = b"GET /at/0 HTTP/1.1\r\nHost: x\r\nX-Slow: ";
 const HALF_A_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01";
 
 #[test]
-fn an_idle_connection_is_closed_and_delays_no_other() {
+fn a_silent_connection_is_closed_and_delays_no_other() {
     for (sent, end) in [
         (&b""[..], (10_000, None)),
         (&PREFACE[..20], (10_000, None)),
         (HALF_A_HEAD, (60_000, None)),
         // The time does not run while the server works on an answer.
-        (b"GET /at/90000 HTTP/1.1\r\nHost: x\r\n\r\n", (150_000, Some(200))),
+        (b"GET /at/90000 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", (90_000, Some(200))),
     ] {
         paused(async {
             let server = Server::start(slow_routes());
@@ -27,6 +27,18 @@ fn an_idle_connection_is_closed_and_delays_no_other() {
             assert_eq!(closed(idle).await, end, "{}", sent.escape_ascii());
         });
     }
+}
+
+/// Jobs that write once a minute keep their connection. The limit of their next head begins with its first byte.
+#[test]
+fn an_idle_connection_stays_open() {
+    paused(async {
+        let server = Server::start(slow_routes());
+        let mut client = server.send(b"GET /at/0 HTTP/1.1\r\nHost: x\r\n\r\n").await;
+        tokio::time::sleep(std::time::Duration::from_secs(3_600)).await;
+        tokio::io::AsyncWriteExt::write_all(&mut client, HALF_A_HEAD).await.expect("an open connection");
+        assert_eq!(closed(client).await, (3_660_000, Some(200)));
+    });
 }
 
 #[test]

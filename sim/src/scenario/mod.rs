@@ -189,13 +189,16 @@ impl Scenario {
         {
             return Err(format!("`{what}` cannot be in a run with an operator, which has only `operator` lines"));
         }
-        let end_us = self.knobs.safety_ms * 1_000;
+        let (end_us, has_load) = (self.knobs.safety_ms * 1_000, self.has_load());
         let is_late = |event: &&Event| match event.what.step() {
             Some(_) => event.at_us > end_us,
-            None if matches!(event.what, What::Fault(_)) => event.at_us > end_us + self.knobs.core_ms * 1_000,
+            None if has_load && matches!(event.what, What::Fault(_)) => {
+                event.at_us > end_us + self.knobs.core_ms * 1_000
+            }
             None => event.at_us > self.until_ms() * 1_000,
         };
         if let Some(Event { at_us, what }) = self.events.iter().find(is_late) {
+            let end_us = if has_load || what.step().is_some() { end_us } else { self.until_ms() * 1_000 };
             let (at, end) = (seconds(*at_us), seconds(end_us));
             return Err(format!("`{at} {what}` is too late, because the time for faults ends at {end}: raise `until`"));
         }

@@ -234,7 +234,7 @@ impl Connector {
         if let Some(report) = self.report {
             let site = Endpoint { path: String::new(), ..endpoint.clone() };
             // The body of a request about a user can have a password.
-            let is_shown = |_: &_| !target.contains("/v2/auth/users/");
+            let is_shown = |_: &_| !(target.contains("/v2/auth/users/") && content.contains("\"password\""));
             let body = request.body.as_ref().filter(is_shown).map(|_| format!(" -d {}", quote(content.as_bytes())));
             let body = body.unwrap_or_default();
             report(&format!("cURL Command: curl -X {} {site}{target}{body}", request.method));

@@ -125,3 +125,9 @@ fn io_text(error: &hyper::Error) -> Option<String> {
     let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
     causes.find_map(|cause| cause.downcast_ref::<io::Error>()).map(|cause| errno_text(cause))
 }
+
+/// Whether a request without an `Origin` comes from a browser. A page cannot remove the first of these headers, nor add
+/// the second. Node.js sends both. A browser sends the second only over TLS or to its own machine.
+pub fn is_browser(headers: &http::HeaderMap) -> bool {
+    headers.contains_key(http::header::ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode")
+}

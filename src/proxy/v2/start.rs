@@ -8,7 +8,6 @@ use lockstep_server::config::Config;
 use lockstep_server::config::proxy::Mode;
 use lockstep_server::connection::listen::{Listener, ServeOptions, SocketOptions, serve};
 use lockstep_server::discovery;
-use lockstep_server::http::access::Access;
 use lockstep_server::pool::workers::Workers;
 use lockstep_server::start::certificates::Certificates;
 use lockstep_server::start::signals::{Signals, end_by_signal};
@@ -60,7 +59,7 @@ async fn serve_until_signal(config: &Config, workers: Workers, connections: Conn
     tokio::spawn(members.clone().follow(config.proxy.refresh_interval));
     let (stop, stopping) = channel(false);
     tokio::spawn(certificates.keep_current(stopping.clone(), systemd.clone()));
-    let app = forward::app(members, Access::of(config), config.proxy.mode == Mode::Readonly);
+    let app = forward::app(members, config.access(), config.proxy.mode == Mode::Readonly);
     for listener in &listeners {
         info!(host = listener.address(), "v2 proxy started listening on client requests");
     }

@@ -552,6 +552,12 @@ fn auto_compaction(flags: &FlagSet) -> Result<Option<Retention>, String> {
 }
 
 impl Config {
+    pub fn access(&self) -> crate::http::access::Access {
+        let urls = self.advertise_client_urls.iter().chain(&self.initial_advertise_peer_urls);
+        let own_hosts = urls.map(|url| url.host_port().0.to_owned()).collect();
+        crate::http::access::Access { origins: self.cors.clone(), hosts: self.host_whitelist.clone(), own_hosts }
+    }
+
     /// `<data-dir>/member`.
     pub fn member_dir(&self) -> PathBuf {
         self.data_dir.join("member")

@@ -14,7 +14,6 @@ use lockstep_core::member::error::EtcdError;
 
 use super::{after, plain};
 use crate::auth::caller::ClientAt;
-use crate::config::Config;
 use crate::connection::limits::Account;
 use crate::node::Node;
 use crate::telemetry::audit;
@@ -23,19 +22,11 @@ use crate::telemetry::audit;
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     /// `--cors`: origins as browsers send them, or `*` for all.
-    pub(super) origins: BTreeSet<String>,
+    pub(crate) origins: BTreeSet<String>,
     /// `--host-whitelist`. An empty set, or a set with `*`, allows all.
-    pub(super) hosts: BTreeSet<String>,
+    pub(crate) hosts: BTreeSet<String>,
     /// The hosts of this server's own URLs.
-    pub(super) own_hosts: BTreeSet<String>,
-}
-
-impl Access {
-    pub fn of(config: &Config) -> Access {
-        let urls = config.advertise_client_urls.iter().chain(&config.initial_advertise_peer_urls);
-        let own_hosts = urls.map(|url| url.host_port().0.to_owned()).collect();
-        Access { origins: config.cors.clone(), hosts: config.host_whitelist.clone(), own_hosts }
-    }
+    pub(crate) own_hosts: BTreeSet<String>,
 }
 
 pub(super) async fn check_host(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, header};
+use lockstep_host::net::http1::is_browser;
 
 use super::access::{Access, host_name};
 use super::gateway::websocket::is_handshake;
@@ -53,17 +54,6 @@ impl Access {
             || host == "localhost"
             || self.own_hosts.iter().chain(&self.hosts).any(|own| own != "*" && own.eq_ignore_ascii_case(&host))
     }
-}
-
-/// Whether a request can come from a web page, at a port for which no page has any use.
-pub(crate) fn is_of_page(headers: &HeaderMap) -> bool {
-    headers.contains_key(header::ORIGIN) || is_browser(headers)
-}
-
-/// A page cannot remove the first of these headers, nor add the second. Node.js sends both. A browser sends the second
-/// only over TLS or to its own machine.
-fn is_browser(headers: &HeaderMap) -> bool {
-    headers.contains_key(header::ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode")
 }
 
 fn is_same_origin(origin: &HeaderValue, request: &Request) -> bool {

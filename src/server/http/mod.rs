@@ -6,7 +6,7 @@
 
 pub mod access;
 pub mod backups;
-pub(crate) mod browsers;
+mod browsers;
 pub mod debug;
 pub(crate) mod facts;
 pub mod gateway;

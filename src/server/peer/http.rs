@@ -22,6 +22,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use lockstep_host::net::acceptor::{Accepted, Acceptor, TLS_CLIENT, TLS_HANDSHAKE, tls_of};
+use lockstep_host::net::http1::is_browser;
 use lockstep_host::net::limited::Limited;
 use lockstep_host::net::peer_codec::decode_message;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -143,7 +144,7 @@ async fn serve_connection(shared: Arc<Shared>, accepted: Accepted) {
 async fn route(shared: Arc<Shared>, request: Request<Incoming>, remote: &str) -> Response<Answer> {
     let path = request.uri().path().to_owned();
     match path.as_str() {
-        _ if crate::http::browsers::is_of_page(request.headers()) => {
+        _ if request.headers().contains_key("origin") || is_browser(request.headers()) => {
             Answer::refuse(StatusCode::FORBIDDEN, "the peer port serves no browsers")
         }
         "/raft" => pipeline(&shared, request, remote).await,

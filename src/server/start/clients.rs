@@ -23,7 +23,6 @@ use crate::connection::diversion::Reason;
 use crate::connection::early::Early;
 use crate::connection::listen::{Announcement, Listener, ServeOptions, serve};
 use crate::http;
-use crate::http::access::Access;
 use crate::node::Node;
 use crate::peer::repair::ask_for_report;
 use crate::pool::workers::Workers;
@@ -60,7 +59,7 @@ impl Clients {
         workers: Workers,
         diverted: &watch::Sender<Reason>,
     ) -> Clients {
-        let apps = apps(config, ((Router::new(), None), http::guarded(waiting.for_clients(), Access::of(config))));
+        let apps = apps(config, ((Router::new(), None), http::guarded(waiting.for_clients(), config.access())));
         let max_connections = max_connections.div_ceil(apps.len());
         let options = ServeOptions { drain: DRAIN_LIMIT, ..ServeOptions::new(config, max_connections) };
         let ((serving, is_serving), (stop, stopping)) = (watch::channel(false), watch::channel(false));
@@ -145,7 +144,7 @@ pub(super) async fn divert_before_boot(repairs: &Repairs<'_>, diverted: &watch::
 
 /// The app of each kind of port, and its traffic.
 fn apps(config: &Config, ((services, direct), pages): Routes) -> Vec<(App, &'static str)> {
-    let pages = pages.fallback_service(http::guarded(Router::new().fallback(http::fallback), Access::of(config)));
+    let pages = pages.fallback_service(http::guarded(Router::new().fallback(http::fallback), config.access()));
     if config.listen_client_http_urls.is_empty() {
         return vec![(App::of_services(direct, services, pages, Pings::LimitedWithoutTls), "grpc+http")];
     }

@@ -63,7 +63,7 @@ pub(super) fn client_routes(config: &Config, member: &Running) -> ((Router, Opti
     } else if config.v2v3_prefix.is_some() {
         warn!("--experimental-enable-v2v3 has no effect without --enable-v2");
     }
-    pages = http::guarded(pages, http::access::Access::of(config));
+    pages = http::guarded(pages, config.access());
     if config.enable_grpc_gateway {
         pages = pages.layer(axum::middleware::from_fn_with_state(node.clone(), http::access::refuse_named));
     }

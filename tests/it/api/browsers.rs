@@ -1,7 +1,9 @@
 //! No web page reads or writes keys unless `--cors` names it. Programs, and the status page, are served.
 
+use std::io::{BufReader, Write};
+
 use crate::util::cluster::Cluster;
-use crate::util::http::exchange;
+use crate::util::http::{connect, read_head};
 
 const RANGE: &str = "POST /v3/kv/range";
 const KEYS: &str = "GET /v2/keys/";
@@ -14,7 +16,9 @@ fn ask(url: &str, request: &str, headers: &str) -> (u16, String) {
     let body = if request.starts_with("POST") { r#"{"key":"YQ=="}"# } else { "" };
     let headers = headers.replace(';', "\r\n");
     let text = format!("{request} HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    let response = exchange(url, text.as_bytes()).expect("an answer");
+    let mut stream = BufReader::new(connect(url));
+    stream.get_mut().write_all(text.as_bytes()).expect("a request");
+    let response = read_head(&mut stream).expect("an answer");
     (response.status, response.header("access-control-allow-origin").to_owned())
 }
 

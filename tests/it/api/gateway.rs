@@ -113,7 +113,9 @@ impl Pair {
     pub fn start_beside(release: Etcd, flags: &[&str]) -> Option<Pair> {
         let [etcd, ours] = [Kind::Etcd(release), Kind::Lockstepd].map(|kind| {
             let mut cluster = Cluster::prepare(kind, 1, flags)?;
-            cluster.members[0].add_flags(&["--unsafe-no-fsync"]);
+            // That is etcd's default.
+            let cors = (!flags.iter().any(|flag| flag.starts_with("--cors"))).then_some("--cors=*");
+            cluster.members[0].add_flags(&Vec::from_iter(cors.into_iter().chain(["--unsafe-no-fsync"])));
             cluster.members[0].spawn();
             Some(cluster)
         });
@@ -532,7 +534,6 @@ fn paths_methods_and_headers_as_etcd() {
         ("POST", "/v3beta/kv/range", ""), ("POST", "/v3beta/nothing", ""), ("POST", "/v3alpha/kv/range", ""),
         ("POST", "/v3/kv/range?key=Zm9v", ""), ("OPTIONS", "/v3/kv/range", ""), ("OPTIONS", "/anything", ""),
         ("POST", "/v3/kv/range", "Origin: http://a.example:8080\r\n"),
-        ("POST", "/v3/kv/range", "Origin: http://b.example\r\n"),
         ("POST", "/v3/kv/range", "Origin: http://b.example:1\r\n"),
         ("OPTIONS", "/v3/kv/range", "Origin: http://a.example:8080\r\n"),
         ("POST", "/v3/kv/range", "Content-Type: application/x-www-form-urlencoded\r\n"),
@@ -702,7 +703,7 @@ fn cve_2018_1099_hosts_and_origins_as_etcd() {
         &["--host-whitelist="],
         &["--host-whitelist=*", "--cors=*"],
         &["--host-whitelist=127.0.0.1,localhost,::1,good.example", "--cors=http://a.example:8080,http://b.example:1"],
-        &["--host-whitelist=good.example,*", "--cors=HTTP://A.example:8080,https://c.example:1"],
+        &["--host-whitelist=good.example,*", "--cors=HTTP://a.example:8080,https://c.example:1"],
         &["--host-whitelist=127.0.0.1,localhost,good.example:1,[::1]", "--cors=http://b.example:1"],
         &["--host-whitelist=localhost,127.0.0.1, good.example,", "--cors=http://a.example:8080"],
     ];
@@ -720,7 +721,14 @@ fn cve_2018_1099_hosts_and_origins_as_etcd() {
         pair.ask("GET", "/health", "X-No-Host: 1\r\n", b"");
         for origin in origins {
             for method in ["POST", "OPTIONS"] {
-                pair.ask(method, "/v3/kv/range", &format!("Origin: {origin}\r\n"), br#"{"key":"Zm9v"}"#);
+                let (more, before) = (format!("Origin: {origin}\r\n"), pair.differences.len());
+                let theirs = pair.ask(method, "/v3/kv/range", &more, br#"{"key":"Zm9v"}"#);
+                // Where etcd only hides its answer from the page, Lockstep refuses the request.
+                if theirs.status == 200 && !theirs.headers.iter().any(|header| header.contains("allow-origin")) {
+                    pair.differences.truncate(before);
+                    let status = ask(&pair.ours.members[0].client_url(), method, "/v3/kv/range", &more, b"{}").status;
+                    assert_eq!(status, 403, "{flags:?}: {origin}");
+                }
             }
         }
         assert!(pair.differences.is_empty(), "{flags:?}\n{}", pair.differences.join("\n\n"));

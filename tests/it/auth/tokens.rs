@@ -359,7 +359,8 @@ proptest! {
         revision in 0u64..1 << 53,
         time in 1i64..1 << 53,
     ) {
-        let claims = Claims { username, revision, expires_s: Some(time), begins_s: Some(time / 2).filter(|t| *t > 0), history: None };
+        let begins_s = Some(time / 2).filter(|t| *t > 0);
+        let claims = Claims { username, revision, expires_s: Some(time), begins_s, history: None };
         let text = format!("{}.", claims.unsigned("ES256"));
         let token = Unverified::parse(&text).expect("a token");
         prop_assert_eq!(&token.method, "ES256");

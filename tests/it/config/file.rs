@@ -262,16 +262,26 @@ fn a_file_means_the_same_as_flags() {
 #[test]
 fn the_names_of_clients_are_restricted() {
     let dir = tempfile::tempdir().unwrap();
-    write(dir.path(), "client-transport-security: {allowed-cn: [a, b]}\n");
+    write(
+        dir.path(),
+        "client-transport-security: {allowed-cn: [a, b], cert-file: c}\nlisten-metrics-urls: https://127.0.0.1:1\n",
+    );
     let loaded = load_file(dir.path()).expect("a configuration").config;
     assert_eq!(loaded.client_tls.allowed_common_names, ["a", "b"]);
-    assert_eq!(loaded, load_flags(&words("--client-cert-allowed-cn=a,b")));
+    assert_eq!(
+        loaded,
+        load_flags(&words("--client-cert-allowed-cn=a,b --cert-file=c --listen-metrics-urls=https://127.0.0.1:1"))
+    );
 }
 
 #[test]
 fn an_entry_of_a_list_may_contain_a_comma() {
     let dir = tempfile::tempdir().unwrap();
-    write(dir.path(), "peer-transport-security: {allowed-cn: ['Example, Inc.', b]}\n");
+    write(
+        dir.path(),
+        "peer-transport-security: {allowed-cn: ['Example, Inc.', b], cert-file: c}\n\
+         listen-peer-urls: https://127.0.0.1:1\n",
+    );
     let loaded = load_file(dir.path()).expect("a configuration").config;
     assert_eq!(loaded.peer_tls.allowed_common_names, ["Example, Inc.", "b"]);
 }

@@ -51,16 +51,17 @@ fn sample(def: &FlagDef) -> &'static str {
 
 #[test]
 fn each_takes_effect_as_a_flag_and_as_a_variable_with_and_without_a_file() {
+    const IN_FILE: &str =
+        "force-new-cluster: true\nclient-transport-security: {cert-file: c}\nlisten-metrics-urls: https://127.0.0.1:1";
     for def in defs::own() {
         let needed = ["audit-log", "backup-dir", "archive-url"].into_iter().filter(|name| *name != def.name);
-        let needed = String::from_iter(needed.map(|name| format!("--{name}=/{name} "))) + "--force-new-cluster";
+        let needed = String::from_iter(needed.map(|name| format!("--{name}=/{name} ")))
+            + "--force-new-cluster --cert-file=c --listen-metrics-urls=https://127.0.0.1:1";
         let given =
             [format!("--{}", def.name), env_name(def.name)].map(|name| format!("{needed} {name}={}", sample(&def)));
         let expected = load("", &given[0]).config;
         assert_ne!(expected, load("", &needed).config, "{}", def.name);
-        for (lines, words) in
-            ["", "force-new-cluster: true"].iter().flat_map(|it| given.iter().map(move |words| (it, words)))
-        {
+        for (lines, words) in ["", IN_FILE].iter().flat_map(|it| given.iter().map(move |words| (it, words))) {
             let loaded = load(lines, words);
             assert_eq!((&loaded.config, &*warnings(&loaded)), (&expected, ""), "{lines} {words}");
         }
@@ -120,7 +121,8 @@ fn the_table_knows_which_flags_etcd_lacks() {
         // etcd names the first flag that it lacks.
         let mut rest = std::mem::take(&mut unknown);
         loop {
-            let flags = Vec::from_iter(rest.iter().map(|def| format!("--{}={}", def.name, def.default)));
+            let value = |def: &FlagDef| if def.kind == Kind::Origins { "*" } else { def.default };
+            let flags = Vec::from_iter(rest.iter().map(|def| format!("--{}={}", def.name, value(def))));
             let args = Vec::from_iter(flags.iter().map(String::as_str).chain(["--version"]));
             let ended = run_to_end(command(&etcd, dir.path(), &args, &[]));
             let is_named = |def: &&FlagDef| ended.stderr.contains(&format!("not defined: -{}\n", def.name));

@@ -29,6 +29,7 @@ fn input_that_would_be_dropped_is_refused() {
     for line in ["put a two words", "get a b c", "defrag http://other:2379", "role grant-permission r read a b c"] {
         ctl.fails(line, "would be ignored");
     }
+    ctl.fails("watch a b c", "bad number of arguments");
     Ctl::of(&cluster).with("ETCDCTL_API", "2").fails("set /a two words", "would be ignored");
     assert_eq!(ctl.revision(), 1);
 
@@ -70,7 +71,7 @@ fn secrets_are_in_neither_the_process_list_nor_the_debug_output() {
     ["user add root:hunter2", "auth enable"].iter().for_each(|line| drop(ctl.ok(line)));
     for login in ["--user root:hunter2", "--user=root:hunter2", "--user root --password hunter2"] {
         let holder = process::start(ctl.command(&format!("--debug {login} lock name")));
-        eventually("the lock", || holder.log().contains("name/"));
+        eventually("the lock", || !ctl.ok("--user root:hunter2 get name/ --prefix").is_empty());
         let line = fs::read_to_string(format!("/proc/{}/cmdline", holder.pid())).expect("the command line");
         assert!(line.contains("root") && holder.log().contains("ETCDCTL_USER=root"), "{line}");
         assert!(!line.contains("hunter2") && !holder.log().contains("hunter2"), "{line}");

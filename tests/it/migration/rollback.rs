@@ -148,7 +148,7 @@ fn wrong_flags_leave_etcds_files_and_silent_peers_do_not() {
     for (peer_runs, more, says) in [
         (true, &foreign_ca, "no peer accepts"),
         (true, &foreign_pair, "no peer accepts"),
-        (false, &format!("--listen-peer-urls={plain}"), "but --listen-peer-urls is"),
+        (false, &format!("--listen-peer-urls={plain} --peer-client-cert-auth=false"), "but --listen-peer-urls is"),
         (false, &foreign_ca, "would refuse --peer-cert-file"),
         (false, &misnamed, "would refuse --peer-cert-file"),
     ] {

@@ -115,7 +115,8 @@ fn the_unit_names_what_is_installed(installed: &Installed) {
 #[test]
 fn every_setting_is_a_flag() {
     let text = std::fs::read_to_string(repository().join("dist/debian/lockstepd.conf")).unwrap();
-    let all = settings(&text, true);
+    // The lines for certificates need these URLs.
+    let all = settings(&text.replace("http://", "https://"), true);
     for name in all.keys() {
         assert!(defs::by_name().iter().any(|def| env_name(def.name) == *name), "{name} is no flag");
     }

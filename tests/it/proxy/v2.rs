@@ -221,7 +221,7 @@ fn answers_are_those_of_etcds_proxy() {
             let (dir, port) = (tempfile::tempdir().expect("a folder"), Port::reserve());
             let mode = format!("--proxy={mode}");
             let log = ["--logger=zap", "--log-outputs=stderr"];
-            let flags = [&log[..], &[&mode, &initial]].concat();
+            let flags = [&log[..], &[&mode, &initial, "--cors=*"]].concat();
             let mut proxy = server(&program, dir.path(), &port, &flags);
             proxy.line(LISTENING);
             eventually("an answer", || http_get(&port.url(), "/v2/config/local/proxy"));

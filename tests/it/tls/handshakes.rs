@@ -650,8 +650,8 @@ async fn restrictions_need_a_trusted_ca() {
     let error = Server::new(server(common.clone())).unwrap_err();
     assert!(error.starts_with("clients need a certificate, but there is no file of trusted CAs"), "{error}");
     let common = Settings { crl_file: authority.write("crl", authority.revoke(&[1], 2100).der()), ..common };
-    let open = Server::new(ServerSettings { common, ..ServerSettings::default() }).unwrap();
-    assert!(open.warnings()[0].starts_with("the list of revoked certificates has no effect"), "{:?}", open.warnings());
+    let error = Server::new(ServerSettings { common, ..ServerSettings::default() }).unwrap_err();
+    assert!(error.starts_with("the list of revoked certificates would have no effect"), "{error}");
     // As in etcd, a trusted CA means that clients need a certificate.
     let common = authority.issue("server", &["localhost"]);
     let anonymous = Settings { cert_file: String::new(), key_file: String::new(), ..common.clone() };

@@ -303,7 +303,7 @@ fn problems_are_found_with_their_way_out() {
             false,
             "--advertise-client-urls has http://m1:1, but the port accepts only TLS: write https://",
         ),
-        (format!("{server} --listen-client-urls http://10.0.0.1:1"), true, "warning: client port: --cert-file has no"),
+        (format!("{server} --listen-client-urls http://10.0.0.1:1"), false, "error: client port: --cert-file has no"),
         (
             "--listen-peer-urls https://10.0.0.1:1".to_owned(),
             false,
@@ -312,15 +312,13 @@ fn problems_are_found_with_their_way_out() {
         ("--listen-peer-urls https://10.0.0.1:1 --peer-auto-tls".to_owned(), true, "ok: peer port: the member makes"),
         (
             "--listen-client-urls https://10.0.0.1:1 --auto-tls --client-cert-auth --trusted-ca-file x".to_owned(),
-            true,
-            "warning: client port: --auto-tls accepts every client, also without a certificate, and these flags have \
-             no effect: --client-cert-auth, --trusted-ca-file. ",
+            false,
+            "refuses it beside: --client-cert-auth, --trusted-ca-file. ",
         ),
         (
             "--listen-peer-urls https://10.0.0.1:1 --peer-auto-tls --peer-crl-file x --peer-cert-allowed-cn=a".into(),
-            true,
-            "warning: peer port: --peer-auto-tls accepts every client, also without a certificate, and these flags \
-             have no effect: --peer-crl-file, --peer-cert-allowed-cn. ",
+            false,
+            "refuses it beside: --peer-crl-file, --peer-cert-allowed-cn. ",
         ),
         ("--cert-file pki/server.pem --key-file pki/ca-key.pem".to_owned(), false, "pki/ca-key.pem does not belong to"),
         (
@@ -338,7 +336,7 @@ fn problems_are_found_with_their_way_out() {
         ("--config-file misplaced.yml".to_owned(), false, "--listen-client-urls has https://, which needs --cert-file"),
         ("-- lockstepd --name x --config-file=config.yml".to_owned(), false, "ok: client port: pki/server.pem: "),
         ("-- lockstepd --name x --pre-vote".to_owned(), true, "ok: this configuration does not use TLS"),
-        (format!("-- {server} --name x"), true, "warning: client port: --cert-file has no effect"),
+        (format!("-- {server} --name x"), false, "error: client port: --cert-file has no effect"),
     ];
     for (words, works, expected) in cases {
         let ended = pki(dir, &format!("check {words}"));
@@ -372,7 +370,7 @@ fn a_peer_port_that_admits_clients_gets_a_warning() {
         (format!("{peer}=both.pem --peer-cert-allowed-cn=peer"), false),
         (format!("{peer}=other/ca.pem"), false),
         ("--listen-peer-urls=http://10.0.0.1:1".to_owned(), true),
-        ("--listen-peer-urls=https://10.0.0.1:1 --peer-auto-tls --peer-trusted-ca-file=other/ca.pem".to_owned(), true),
+        ("--listen-peer-urls=https://10.0.0.1:1 --peer-auto-tls".to_owned(), true),
         ("--listen-peer-urls=http://localhost:1".to_owned(), false),
     ] {
         let checked = done(dir, &format!("check {server} {flags}"));
@@ -399,7 +397,7 @@ fn variables_are_checked_like_flags() {
         ("-- lockstepd --name m1", &[URL, CERT, KEY], FOUND),
         ("--cert-file pki/server.pem", &[URL, KEY], FOUND),
         ("", &[URL], "error: client port: --listen-client-urls has https://, which needs --cert-file"),
-        ("", &[CERT, KEY], "warning: client port: --cert-file has no effect, because no URL in --listen-client-urls"),
+        ("", &[CERT, KEY], "error: client port: --cert-file has no effect, because no URL in --listen-client-urls"),
         ("", &[("ETCD_CERT_FILE", ""), ("ETCD_NAME", "m1")], "ok: pki/ca.pem: "),
         ("pki/client.pem", &[URL, CERT], "ok: pki/client.pem: "),
         ("", &[URL, ("ETCD_CONFIG_FILE", "plain.yml")], "ok: this configuration does not use TLS"),

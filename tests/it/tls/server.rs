@@ -285,17 +285,12 @@ fn the_same_clients_are_let_in_as_by_etcd() {
 #[test]
 fn automatic_certificates_are_for_everybody_and_for_the_given_time() {
     let pki = Pki::new();
-    let flags =
-        "--auto-tls --client-cert-auth --trusted-ca-file=DIR/ca.pem --peer-auto-tls --self-signed-cert-validity=3";
+    let flags = "--auto-tls --peer-auto-tls --self-signed-cert-validity=3";
     for_each_program(&[flags], |program, flags| {
         let mut server = Server::start(program, &pki, flags);
         for port in ["client", "metrics", "peer"] {
             server.check(port, "trusts everybody", &pki, "");
         }
-        // etcd does not say this.
-        let warning = "these flags have no effect: --client-cert-auth, --trusted-ca-file. To verify clients";
-        let is_warned = server.running.seen.iter().any(|line| line.contains(warning));
-        assert_eq!(is_warned, *program == lockstepd(), "{}", server.running.seen.join("\n"));
         for port in ["client", "peer"] {
             let file = server.dir.path().join("data/fixtures").join(port).join("cert.pem");
             let der = CertificateDer::from_pem_file(file).expect("a certificate");

@@ -205,7 +205,7 @@ impl Client {
             let mut stream = grpc.server_streaming(request, PathAndQuery::from_static(path), Raw).await?.into_inner();
             let mut answers = Vec::new();
             while answers.len() < count {
-                answers.push(stream.message().await?.expect("another response"));
+                answers.push(stream.message().await?.ok_or_else(|| Status::unknown("the stream has ended"))?);
             }
             Ok(answers)
         })

@@ -140,7 +140,7 @@ fn try_connect(url: &str) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-fn read_head(stream: &mut impl BufRead) -> io::Result<Response> {
+pub fn read_head(stream: &mut impl BufRead) -> io::Result<Response> {
     let first = read_line(stream)?;
     let status = first.split(' ').nth(1).and_then(|status| status.parse().ok());
     let status = status.ok_or_else(|| io::Error::other(format!("no status in {first:?}")))?;

@@ -121,7 +121,8 @@ impl Pair {
 
     fn comparable(&self, i: usize, mut response: Response) -> Response {
         let lengths = ["date", "content-length", "transfer-encoding", "connection"];
-        response.headers.retain(|name, _| !lengths.contains(&name.as_str()));
+        // etcd's default admits all web pages.
+        response.headers.retain(|name, _| !lengths.contains(&name.as_str()) && !name.starts_with("access-control"));
         // Only these servers know their raft index, and their IDs differ. With keys in the store, etcd shows 0.
         let least = u64::from(self.keys == Keys::Tree);
         for name in ["x-raft-index", "x-raft-term", "x-etcd-cluster-id"] {

@@ -157,9 +157,9 @@ impl Settings {
 }
 
 impl ServerSettings {
-    /// Warns that a port with an automatic certificate accepts every client, although there are flags that restrict
+    /// Says that a port with an automatic certificate accepts every client, although there are flags that restrict
     /// them. `None`: there are no such flags. `flags` is what the flags of the port begin with: `--` or `--peer-`.
-    pub fn automatic_certificate_warning(&self, flags: &str) -> Option<String> {
+    pub fn automatic_certificate_conflict(&self, flags: &str) -> Option<String> {
         let common = &self.common;
         // Some flags of the client port have a longer name than those of the peer port.
         let of_clients = if flags == "--" { "client-" } else { "" };

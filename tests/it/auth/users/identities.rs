@@ -37,13 +37,22 @@ pub(super) fn with_certificates(kind: Kind, ca: &Authority, port: &Port, more: &
     Some((cluster, url))
 }
 
-/// A request with only its key or name. Each identity and service has its own, so that no lock waits for another.
+/// A request with only what it needs. Each identity and service has its own, so that no lock waits for another.
 fn request(method: &Method, identity: usize) -> Vec<u8> {
     let field = |value: &[u8]| [&[0x0a, value.len() as u8], value].concat();
     let key = field(format!("k{identity}{}", &method.path[1..5]).as_bytes());
+    let urls = || vec!["http://127.0.0.1:1".to_owned()];
     match method.input.fields.iter().find(|field| field.number == 1).map(|field| field.kind) {
         Some(Type::Text | Type::Bytes) if !method.path.contains("Cluster/") && !method.path.contains("Auth/") => key,
         _ if method.path.ends_with("/Watch") => field(&key),
+        _ if method.path.ends_with("/MemberAdd") => {
+            MemberAddRequest { peer_ur_ls: urls(), is_learner: true }.encode_to_vec()
+        }
+        _ if method.path.ends_with("/MemberUpdate") => {
+            MemberUpdateRequest { id: 1, peer_ur_ls: urls() }.encode_to_vec()
+        }
+        // The leader's key is the second field.
+        Some(Type::Message(leader)) if leader.name.ends_with("LeaderKey") => field(&[&[0x12], &key[1..]].concat()),
         _ => Vec::new(),
     }
 }
@@ -73,6 +82,8 @@ fn outcomes(kind: Kind) -> Option<Vec<String>> {
                     WatchResponse::decode(answers[0].clone()).expect("a response").cancel_reason
                 }
                 Ok(_) => "succeeds".to_owned(),
+                // etcd ends this stream without a reason.
+                Err(_) if method.path.ends_with("/Observe") => "fails".to_owned(),
                 Err(status) => format!("{:?}: {}", status.code(), status.message()),
             };
             if outcome == "succeeds" && method.path.ends_with("/AuthDisable") {

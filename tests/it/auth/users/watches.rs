@@ -56,6 +56,14 @@ fn a_stream_takes_new_watches_after_users_have_changed() {
 
 const INVALID: &str = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
 
+/// Why a new watch is refused. The stream of an ended login may have ended before the request has arrived.
+fn refusal(next: Result<WatchResponse, Status>) -> String {
+    match next {
+        Ok(response) => response.cancel_reason,
+        ended => format!("rpc error: code = Unauthenticated desc = {}", resumable(ended)),
+    }
+}
+
 /// Better than etcd, where a stream takes no watches once its token has expired.
 #[test]
 fn a_stream_takes_new_watches_after_its_token_has_expired_unless_the_login_has_ended() {
@@ -103,7 +111,7 @@ fn a_stream_takes_new_watches_after_its_token_has_expired_unless_the_login_has_e
     for (at, (change, key, reason)) in cases.into_iter().enumerate() {
         change(&logged_in(&url, "root"), &names[at]);
         streams[at].create(watch_of(key));
-        assert_eq!(streams[at].next().expect("a response").cancel_reason, reason, "case {at}");
+        assert_eq!(refusal(streams[at].next()), reason, "case {at}");
         // The token itself has not come back.
         assert_eq!(clients[at].watch(watch_of("b")).next().expect("a response").cancel_reason, INVALID, "case {at}");
     }
@@ -149,6 +157,6 @@ fn a_password_that_changes_within_a_snapshot_ends_its_logins() {
     eventually("the member has caught up", || clients[1].range(get("a", "")).is_ok());
     for (stream, reason) in streams.iter_mut().zip([INVALID, ""]) {
         stream.create(watch_of("b"));
-        assert_eq!(stream.next().expect("a response").cancel_reason, reason);
+        assert_eq!(refusal(stream.next()), reason);
     }
 }

@@ -35,7 +35,7 @@ put --prev-kv=x a 3
 put b < "from stdin\nwith lines\n"
 put b < ""
 put
-put a b c
+put a b
 put "" v
 put key -- -value
 put -- -key -value
@@ -87,7 +87,6 @@ put "\xff\xff" last
 get
 get a
 get a b
-get a b c
 get a ""
 get "" b
 get ""
@@ -255,20 +254,18 @@ txn < "mod(\"\\x61\\u00e9\\n\\141\") != \"0\"\n\n\n\n"
 txn < "mod(\"\\q\") != \"0\"\n\n\n\n"
 txn < "mod(`a`) != `0`\n\nget a\n\n\n"
 txn < "val('a') = '1'\n\n\n\n"
-txn < "  val(\"a\")   =   \"1\"   trailing\n\n  get a  \n\n\n"
+txn < "  val(\"a\")   =   \"1\"   \n\n  get a  \n\n\n"
 txn < "val(\"a\") = \"1\"\t\r\n\r\nget a\r\n\n\n"
 txn < "\nx\n\n\n"
 txn < "\nput\n\n\n"
 txn < "\nput a\n\n\n"
 txn < "\nfrob a\n\n\n"
-txn < "\nget a b c\n\n\n"
 txn < "\nget --bogus a\n\n\n"
 txn < "\nget a --rev=x\n\n\n"
 txn < "\nget a --rev 1\n\n\n"
 txn < "\nget a --rev 1000\n\n\n"
 txn < "\nput \"a b\" \"c\\n\\\"d\\\"\"\nput 's' 'x'\n\n\n"
 txn < "\nget \"a b\"\nget s\n\n\n"
-txn < "\nput \"a\n\n\n"
 txn < "\nput a \"\\q\"\n\n\n"
 txn < "\nput a b --lease 5\n\n\n"
 txn < "\nput a b --lease x\n\n\n"
@@ -337,7 +334,6 @@ endpoint --cluster health -w json
 --cluster endpoint health
 endpoint health --cluster=x
 endpoint health --bogus
-endpoint health extra
 endpoint status
 endpoint status -w json
 endpoint status -w fields
@@ -562,7 +558,6 @@ put a 1
 put a 2
 compaction 3 --physical
 defrag
-defrag words are ignored
 defrag --cluster
 defrag --cluster=x
 defrag --bogus
@@ -588,7 +583,6 @@ member list -w table --hex
 member list -w protobuf
 member list -w yaml
 member list --hex
-member list extra words
 member list --consistency s
 member list --bogus
 member

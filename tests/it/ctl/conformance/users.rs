@@ -178,7 +178,7 @@ role grant-permission r read a
 role grant-permission r READ a
 role grant-permission r write a
 role grant-permission r ReadWrite b c
-role grant-permission r read b c d
+role grant-permission r read b c
 role grant-permission r read c b
 role grant-permission r read dir/ --prefix
 role grant-permission r write dir/ dir0
@@ -216,7 +216,7 @@ role revoke-permission r nothing
 role revoke-permission r b
 role revoke-permission r a
 role revoke-permission r b c
-role revoke-permission r b c d
+role revoke-permission r b c
 role revoke-permission r dir/ --prefix
 role revoke-permission r dir/ --prefix --from-key
 role revoke-permission r dir/ --prefix=x

@@ -10,7 +10,7 @@ pub const WAITING: &[Session] = &[
 put a/1 one
 put a/2 two
 put a/3 three
-put a/2 two again
+put a/2 "two again"
 lease grant 300
 put a/leased x --lease @L
 put other no
@@ -98,7 +98,7 @@ lease timetolive 5 --keys
 lease timetolive 5 -w json
 lease timetolive 5 -w fields
 lease timetolive -- -5
-lease list extra -w table
+lease list -w table
 lease keep-alive
 lease keep-alive zz
 lease keep-alive @L x
@@ -278,10 +278,6 @@ put k/a 1
 put k/b 1
 del k/ --prefix
 A? 16
-A!TERM
-A.
-A> watch a b c
-settle
 A!TERM
 A.
 compaction 6

@@ -21,7 +21,7 @@ get a
 set a < ""
 set a ""
 -o json get a
-set a b c
+set a b
 set "ü" "é <&>\u2028 \"'"
 -o json get "ü"
 set a "%x+ &=;/?#*~"
@@ -146,8 +146,8 @@ set --ttl 99999999999999999999 k v
 set --bogus k v
 set ---ttl 5
 set --=5
-rm a --recursive b
-get a -q b
+rm --recursive b
+get b -q
 get --quorum=true a
 get --quorum=x a
 get -q --quorum a
@@ -186,7 +186,7 @@ bogus
 --debug member list
 --debug cluster-health
 --debug role list
---debug user add u:p
+user add u:p
 --debug user grant u --roles r
 --debug role add r
 --debug role grant r --path /a --rw

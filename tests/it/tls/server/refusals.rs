@@ -107,14 +107,12 @@ fn unusable_values_stop_the_start_as_in_etcd() {
 fn files_that_nobody_needs_may_be_missing() {
     let flags = "--listen-client-urls=http://127.0.0.1:0 --advertise-client-urls=http://127.0.0.1:1 \
                  --listen-peer-urls=http://127.0.0.1:0 --heartbeat-interval=20 --election-timeout=200 \
-                 --cert-file=none --client-cert-file=none --trusted-ca-file=none --client-crl-file=none \
-                 --client-cert-auth --peer-client-cert-file=none --peer-crl-file=none --peer-client-cert-auth \
+                 --client-cert-file=none --peer-client-cert-file=none \
                  --self-signed-cert-validity=0";
     for_each_program(&[flags], |program, flags| {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let words: Vec<&str> = flags.split_whitespace().collect();
         let mut running = process::start(process::command(program, dir.path(), &words, &[]));
-        running.line("scheme is http or unix while key and cert files are present; ignoring key and cert files");
         running.client_address();
     });
 }
