@@ -232,7 +232,7 @@ fn every_rule_can_fail() {
         ("dependencies", "src/core/mvcc/a.rs", "use crate::interop::bbolt;", 1),
         ("dependencies", "src/core/ports/a.rs", "type A = crate::wal::Wal;", 1),
         ("dependencies", "sim/src/a.rs", "use lockstep_host::os::disk;", 1),
-        ("dependencies", "src/bin/lockstepd.rs", "fn main() { lockstep::ctl::run() }", 1),
+        ("dependencies", "src/bin/lockstepd.rs", "fn main() { lockstep_ctl::run() }", 1),
         (
             "dependencies",
             "src/core/wal/a.rs",

@@ -10,8 +10,8 @@
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use lockstep::interop::bbolt::{Db, Error, Layout, PAGE_BYTES, Writer};
-use lockstep::interop::etcd::Etcd;
+use lockstep_core::interop::bbolt::{Db, Error, Layout, PAGE_BYTES, Writer};
+use lockstep_core::interop::etcd::Etcd;
 
 const SIZE: usize = 1024;
 

@@ -9,9 +9,9 @@ use std::sync::LazyLock;
 use std::{env, fs, process};
 
 use libfuzzer_sys::fuzz_target;
-use lockstep::net::tls::dry_run::{self, Role, check_syntax};
-use lockstep::net::tls::{Certificate, Details, Settings};
 use lockstep_fuzz::choices::Choices;
+use lockstep_host::net::tls::dry_run::{self, Role, check_syntax};
+use lockstep_host::net::tls::{Certificate, Details, Settings};
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, NameConstraints, SanType, date_time_ymd,
@@ -144,7 +144,7 @@ fn parse(der: &[u8]) {
 
 fn verify(sent: &[Vec<u8>], root: &[u8], role: Role<'_>) -> Result<(), String> {
     let pem = |der: &[u8]| {
-        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lockstep::base64::encode(der))
+        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lockstep_core::base64::encode(der))
     };
     let file = |name| format!("{}/lockstep-fuzz-{}-{name}.pem", env::temp_dir().display(), process::id());
     fs::write(file("root"), pem(root)).unwrap();

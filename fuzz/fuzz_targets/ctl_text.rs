@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lockstep::ctl::commands::txn;
+use lockstep_ctl::commands::txn;
 use lockstep_fuzz::encodings;
 use lockstep_proto::etcdserverpb::TxnRequest;
 

@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lockstep::net::srv::message::Query;
+use lockstep_host::net::srv::message::Query;
 
 /// The ID, the flags and the numbers of questions, answers, authorities and additional records.
 const HEADER_BYTES: usize = 12;

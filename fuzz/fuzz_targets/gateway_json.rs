@@ -14,11 +14,11 @@ use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use libfuzzer_sys::fuzz_target;
-use lockstep_server::http::gateway::{decode, encode, router};
-use lockstep_server::http::gateway::routes::ROUTES;
-use lockstep::golang::json_scan as scan;
 use lockstep_fuzz::messages;
+use lockstep_host::golang::json_scan as scan;
 use lockstep_proto::schema::Method;
+use lockstep_server::http::gateway::routes::ROUTES;
+use lockstep_server::http::gateway::{decode, encode, router};
 use tower::ServiceExt;
 
 const MAX_MESSAGE_BYTES: usize = 1 << 15;

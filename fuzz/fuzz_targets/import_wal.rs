@@ -10,9 +10,9 @@
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use lockstep::interop::raft_snapshot::RaftSnapshot;
-use lockstep::interop::wal::request::EtcdEntry;
-use lockstep::interop::wal::{File, Log};
+use lockstep_core::interop::raft_snapshot::RaftSnapshot;
+use lockstep_core::interop::wal::request::EtcdEntry;
+use lockstep_core::interop::wal::{File, Log};
 use prost::Message;
 
 fuzz_target!(|input: &[u8]| {

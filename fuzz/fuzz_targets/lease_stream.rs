@@ -9,9 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use libfuzzer_sys::fuzz_target;
-use lockstep::member::lease::{Effect, Keeper, Renewal, Settings, Table, TimeToLive};
-use lockstep::member::raft::Role;
-use lockstep::ports::clock::Instant;
+use lockstep_core::member::lease::{Effect, Keeper, Renewal, Settings, Table, TimeToLive};
+use lockstep_core::member::raft::Role;
+use lockstep_core::ports::clock::Instant;
 use lockstep_fuzz::choices::Choices;
 use lockstep_proto::etcdserverpb::*;
 use prost::Message;

@@ -7,10 +7,10 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use lockstep::member::apply::Response;
-use lockstep::member::check;
-use lockstep::member::lease::Table;
-use lockstep::mvcc::read::Read;
+use lockstep_core::member::apply::Response;
+use lockstep_core::member::check;
+use lockstep_core::member::lease::Table;
+use lockstep_core::mvcc::read::Read;
 use lockstep_fuzz::choices::Choices;
 use lockstep_fuzz::member::Member;
 use lockstep_fuzz::messages::{self, OF_PEERS};

@@ -5,8 +5,8 @@ use std::io::ErrorKind;
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use lockstep::net::stream::Stream;
-use lockstep::net::tls::{Server, ServerSettings, Settings, self_signed};
+use lockstep_host::net::stream::Stream;
+use lockstep_host::net::tls::{Server, ServerSettings, Settings, self_signed};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 

@@ -8,10 +8,10 @@
 use std::sync::{Arc, LazyLock};
 
 use libfuzzer_sys::fuzz_target;
-use lockstep::mvcc::read::{Revision, Write};
-use lockstep::mvcc::transfer::{MAGIC, Receiver, send};
-use lockstep::mvcc::{Options, Store};
-use lockstep::ports::disk::{Disk, Open};
+use lockstep_core::mvcc::read::{Revision, Write};
+use lockstep_core::mvcc::transfer::{MAGIC, Receiver, send};
+use lockstep_core::mvcc::{Options, Store};
+use lockstep_core::ports::disk::{Disk, Open};
 use lockstep_sim::disk::MemDisk;
 
 static SOUND: LazyLock<Vec<u8>> = LazyLock::new(|| {

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use libfuzzer_sys::fuzz_target;
-use lockstep::member::v2::{Rows, State};
-use lockstep_server::v2::form::{Form, is_form};
-use lockstep::golang::unescape_url as unescape;
+use lockstep_core::member::v2::{Rows, State};
+use lockstep_host::golang::unescape_url as unescape;
 use lockstep_proto::etcdserverpb::V2Request;
+use lockstep_server::v2::form::{Form, is_form};
 use prost::Message;
 
 #[derive(Default)]

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
-use lockstep::wal::{HEADER_BYTES, Metadata, Options, Wal};
+use lockstep_core::wal::{HEADER_BYTES, Metadata, Options, Wal};
 use lockstep_sim::disk::MemDisk;
 
 const DIR: &str = "wal";

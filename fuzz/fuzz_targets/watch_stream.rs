@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
-use lockstep::member::apply::Change;
-use lockstep::member::watch::{Effect, Input, Options, Response, Watchers, What};
-use lockstep::mvcc::View;
-use lockstep::mvcc::read::Read;
-use lockstep::ports::clock::Instant;
+use lockstep_core::member::apply::Change;
+use lockstep_core::member::watch::{Effect, Input, Options, Response, Watchers, What};
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::Read;
+use lockstep_core::ports::clock::Instant;
 use lockstep_fuzz::choices::Choices;
 use lockstep_fuzz::member::{Member, is_within};
 use lockstep_proto::etcdserverpb::request_op::Request;

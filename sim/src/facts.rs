@@ -30,6 +30,8 @@ pub enum Fact<'a> {
     /// The process has started with this quota.
     Quota(Option<u64>),
     DefragmentationFailed(String),
+    /// The member proposes to remove this one.
+    RemovalProposed(u64),
     /// Consensus has this linearizable read, or will take it in its next step.
     ReadWaits(u64),
     ReadIndex {

@@ -78,7 +78,6 @@ pub enum Operation {
     Lock(LockOp),
     User(UserOp),
     V2(V2Op),
-    #[doc(hidden)]
     Api(ApiOp),
 }
 
@@ -323,12 +322,10 @@ pub enum Turn {
     },
     /// The member has looked at its gates, at this time of its clock.
     Tick(Instant),
-    #[doc(hidden)]
     Weighed(Box<Weighed>),
 }
 
 /// A member has decided whether a write fits into the quotas of its tenants.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Weighed {
     pub(crate) id: u64,

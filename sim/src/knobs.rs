@@ -5,10 +5,10 @@
 //! completely by its knobs, its client operations and faults, and the choices that differ from their defaults
 //! ([`crate::choices`]).
 
-mod settings;
-
 use std::collections::BTreeSet;
 use std::fmt;
+
+use lockstep_core::Mutation;
 
 macro_rules! knobs {
     ($($(#[doc = $doc:literal])* $name:ident = $plain:expr,)*) => {
@@ -17,8 +17,18 @@ macro_rules! knobs {
             $($(#[doc = $doc])* pub $name: u64,)*
             /// The kinds of fault that may be drawn.
             pub faults: BTreeSet<String>,
-            /// The kinds of work that clients do. An entry with a space is a further line of a scenario's head.
+            /// The kinds of work that clients do.
             pub work: BTreeSet<String>,
+            /// The clients that require a leader, and move their watches by themselves, as etcd's Go client does.
+            pub go_clients: Vec<u64>,
+            /// `--auto-defrag`
+            pub auto_defrag: bool,
+            /// A deliberate bug to switch on.
+            pub mutation: Option<Mutation>,
+            /// Makes a seed draw the faults of an episode with this plot, which may be empty.
+            pub episode: Option<String>,
+            /// Makes a seed add so many replicas as early as it can.
+            pub replicas: u64,
         }
 
         impl Knobs {
@@ -39,7 +49,16 @@ macro_rules! knobs {
 
             fn declared() -> Knobs {
                 let work = crate::workload::KINDS.iter().map(|kind| kind.name.to_owned()).collect();
-                Knobs { $($name: $plain,)* faults: BTreeSet::new(), work }
+                Knobs {
+                    $($name: $plain,)*
+                    faults: BTreeSet::new(),
+                    work,
+                    go_clients: Vec::new(),
+                    auto_defrag: false,
+                    mutation: None,
+                    episode: None,
+                    replicas: 0,
+                }
             }
         }
     };
@@ -378,6 +397,6 @@ impl fmt::Display for Knobs {
         }
         let list = |names: &BTreeSet<String>| names.iter().cloned().collect::<Vec<_>>().join(" ");
         writeln!(out, "faults {}", list(&self.faults))?;
-        writeln!(out, "work {}", list(&self.settings_and_work().1))
+        writeln!(out, "work {}", list(&self.work))
     }
 }

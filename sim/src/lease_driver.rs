@@ -129,14 +129,12 @@ impl Keeping {
         self.facts.drain(..).map(|(now, fact)| Fact::Keeper(now, fact))
     }
 
-    #[doc(hidden)]
     pub fn renew(&mut self, now: Instant, lease: i64, term: u64) -> Renewal {
         let renewal = self.keeper.renew(now, lease, term);
         self.is_due |= renewal == Renewal::Later;
         renewal
     }
 
-    #[doc(hidden)]
     pub fn time_to_live(&mut self, now: Instant, lease: i64, term: u64) -> TimeToLive {
         self.keeper.time_to_live(now, lease, term)
     }

@@ -19,7 +19,6 @@
 //! notation  etcd's notation for messages and entries          notation.rs
 //! runner    the thread or madsim runtime of a simulation      runner.rs
 //! program   the program lockstep-sim                          program/
-//! released  the names of earlier releases                     released/
 //! ```
 //!
 //! Architecture invariant: the same seed or scenario always gives the same run. So simulated code uses no thread,
@@ -38,7 +37,6 @@
 //!   first event that differs.
 //! * The trace hash is the SHA-256 of the trace.
 
-#[doc(hidden)]
 pub mod bucket;
 pub mod check;
 pub mod choices;
@@ -47,7 +45,6 @@ pub mod director;
 pub mod disk;
 pub mod explain;
 pub mod export;
-#[doc(hidden)]
 pub mod facts;
 pub mod fault;
 pub mod figures;
@@ -55,7 +52,7 @@ pub mod health;
 pub mod history;
 pub mod knobs;
 pub mod lease_driver;
-mod links;
+pub mod links;
 mod machine;
 pub mod marks;
 pub mod member;
@@ -67,7 +64,6 @@ pub mod profiler;
 pub mod program;
 pub mod quiet_cluster;
 pub mod random;
-mod released;
 pub mod report;
 pub mod requests;
 pub mod restored;
@@ -82,6 +78,3 @@ pub mod watch_driver;
 pub mod words;
 pub mod workload;
 pub mod world;
-
-#[doc(hidden)]
-pub use self::released::{asks, calm, host, keeping, lab, meter, watching};

@@ -20,7 +20,6 @@ use lockstep_core::member::error::EtcdError;
 const ENTRIES_PRINTED: usize = 8;
 
 /// The type of a message, or `Relay` for an envelope.
-#[doc(hidden)]
 pub fn kind(m: &Message) -> &'static str {
     if Envelope::read(m).is_some() { "Relay" } else { m.r#type().as_str_name() }
 }

@@ -4,8 +4,6 @@
 //! counted from 1.
 
 use crate::history::{Operation, Outcome};
-#[doc(hidden)]
-pub use crate::released::timeline::Life;
 
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {

@@ -9,6 +9,6 @@ fn main() -> ExitCode {
     // SAFETY: there is no other thread yet.
     let args = unsafe { lockstep::begin_process() }.to_vec();
     let proxy = lockstep::proxy::main(&args);
-    let run = lockstep::proxy::v2::run;
-    proxy.unwrap_or_else(|| lockstep::server::start::main_of(args.into_iter(), std::env::vars_os(), run))
+    let run = lockstep_proxy::v2::run;
+    proxy.unwrap_or_else(|| lockstep_server::start::main_of(args.into_iter(), std::env::vars_os(), run))
 }

@@ -51,13 +51,10 @@ pub mod interop;
 pub mod member;
 pub mod mvcc;
 pub mod ports;
-#[doc(hidden)]
-pub mod released;
-#[doc(hidden)]
 pub mod tunable;
 pub mod wal;
 
-pub use self::mutation::catalogue::Mutant;
+pub use self::mutation::catalogue::Mutation;
 
 /// The etcd release whose API, errors and defaults this build implements.
 pub const ETCD_VERSION: &str = "3.7.5";

@@ -33,19 +33,16 @@ thread_local! {
 }
 
 /// Switches the counting on this thread on or off. With the feature `simulation`, it is always on.
-#[doc(hidden)]
 pub fn count(is_on: bool) {
     ARE_COUNTED.set(is_on);
 }
 
-#[doc(hidden)]
 #[inline]
 pub fn are_counted() -> bool {
     cfg!(feature = "simulation") || ARE_COUNTED.get()
 }
 
 /// Increments the count of a mark on this thread.
-#[doc(hidden)]
 #[cold]
 pub fn hit(name: &'static str) {
     COUNTS.with_borrow_mut(|counts| *counts.entry(name).or_default() += 1);

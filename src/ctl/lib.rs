@@ -17,7 +17,6 @@ pub mod offline;
 pub mod output;
 pub mod printer;
 pub mod progress;
-mod released;
 pub mod tree;
 mod v2;
 

@@ -22,5 +22,4 @@ pub mod golang;
 pub mod net;
 pub mod os;
 pub mod pflag;
-mod released;
 pub mod text;

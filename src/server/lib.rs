@@ -33,8 +33,6 @@ pub mod jobs;
 pub mod node;
 pub mod peer;
 pub mod pool;
-#[doc(hidden)]
-pub mod released;
 pub mod start;
 mod status;
 pub mod telemetry;

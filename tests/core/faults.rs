@@ -10,14 +10,15 @@ use lockstep_proto::raftpb::{Message, MessageType};
 use lockstep_sim::choices::{Choices, Exception, Point};
 use lockstep_sim::clock::Clock;
 use lockstep_sim::disk::MemDisk;
-use lockstep_sim::fault::links::Links;
-use lockstep_sim::fault::{self, DrawContext, Fault, KINDS, Kind, Words, parse_time_us};
+use lockstep_sim::fault::{self, DrawContext, Fault, KINDS, Kind, Words};
 use lockstep_sim::history::Operation;
 use lockstep_sim::knobs::Knobs;
+use lockstep_sim::links::Links;
 use lockstep_sim::network::{Act, Arrival, Fate, Network, Rule, Window};
 use lockstep_sim::random::{Purpose, Random};
 use lockstep_sim::report::{Report, Verdict};
 use lockstep_sim::scenario::{Event, Scenario, What};
+use lockstep_sim::words::parse_time_us;
 use lockstep_sim::world::{Options, Script, run};
 
 // Faults as lines of text.

@@ -1,6 +1,6 @@
 //! Keeps the names in `docs/internals/promises.md` true. `tests/tidy.rs` checks its links and paths.
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 
 #[test]
 fn each_promise_has_a_checker_that_its_bugs_name() {
@@ -12,7 +12,7 @@ fn each_promise_has_a_checker_that_its_bugs_name() {
         let cells: Vec<&str> = row.split('|').collect();
         let checker = cells[2].trim_matches([' ', '`']);
         for name in cells[3].split(',').map(|name| name.trim_matches([' ', '`'])) {
-            let bug = Mutant::parse(name).unwrap_or_else(|| panic!("there is no bug {name:?}: {row}"));
+            let bug = Mutation::parse(name).unwrap_or_else(|| panic!("there is no bug {name:?}: {row}"));
             assert!(bug.checkers().contains(&checker), "{name} names {:?}: {row}", bug.checkers());
         }
     }

@@ -80,7 +80,7 @@ fn scenarios_end_as_expected() {
         seen += 1;
         let has_run = runner::fresh(|| {
             let scenario = Scenario::parse(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-            if scenario.mutation.is_some() && !lockstep_core::mutation::COMPILED_IN {
+            if scenario.knobs.mutation.is_some() && !lockstep_core::mutation::COMPILED_IN {
                 return false;
             }
             let expect = scenario.expect.clone();

@@ -7,8 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use lockstep_core::Mutant;
-use lockstep_core::mutation::Mutation;
+use lockstep_core::Mutation;
 use lockstep_sim::knobs::Knobs;
 use lockstep_sim::scenario::Scenario;
 use lockstep_sim::{check, fault, marks};
@@ -22,12 +21,12 @@ fn labels_refer_to_existing_checkers_faults_and_knobs() {
     let plain = Knobs::plain(5, 30_000);
     let checkers: BTreeSet<&str> = check::all(&plain).iter().map(|checker| checker.name()).collect();
     let mut names = BTreeSet::new();
-    for mutation in Mutant::ALL {
+    for mutation in Mutation::ALL {
         let name = mutation.name();
         assert!(names.insert(name), "two mutations are called {name}");
         let is_plain = name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
         assert!(is_plain, "{name} is not like ack-before-fsync");
-        assert_eq!(Mutant::parse(name), Some(*mutation), "{name} is not found by its name");
+        assert_eq!(Mutation::parse(name), Some(*mutation), "{name} is not found by its name");
         assert!(mutation.about().len() > 10 && mutation.source().len() > 5, "{name} says too little about itself");
         assert!(!mutation.checkers().is_empty(), "{name} can never be killed");
         for checker in mutation.checkers() {
@@ -42,16 +41,16 @@ fn labels_refer_to_existing_checkers_faults_and_knobs() {
             knobs.set(knob, *value).unwrap_or_else(|error| panic!("{name}: {error}"));
         }
     }
-    assert_eq!(Mutant::parse("ack-before-fsync-"), None);
+    assert_eq!(Mutation::parse("ack-before-fsync-"), None);
     assert!(names.len() >= 20, "there are only {} deliberate bugs", names.len());
 }
 
 #[test]
-fn a_scenario_names_any_bug_and_has_a_released_one_in_its_field() {
-    for name in Mutant::ALL.iter().map(|mutant| mutant.name()) {
+fn a_scenario_names_any_bug() {
+    for name in Mutation::ALL.iter().map(|mutant| mutant.name()) {
         let text = format!("members 3\nuntil 6s\nmutation {name}\nwork bank\n");
         let scenario = Scenario::parse(&text).unwrap();
-        assert_eq!((scenario.to_string(), scenario.mutation), (text, Mutation::parse(name)));
+        assert_eq!((scenario.to_string(), scenario.knobs.mutation), (text, Mutation::parse(name)));
     }
 }
 

@@ -6,7 +6,6 @@
 //! So must the release's examples.
 
 mod archive;
-mod names;
 mod upgrade;
 
 use std::fs::File;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockstep::member::boot::STORE_PATH;
 use lockstep::proto::etcdserverpb::*;
+use lockstep_core::member::boot::STORE_PATH;
 use tonic::Status;
 
 use crate::cluster::membership::{Writer, assert_all_there};

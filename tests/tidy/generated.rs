@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::member::life_cycle::table::{Advice, ROWS, State};
 use lockstep_sim::knobs::Knobs;
 
@@ -192,7 +192,7 @@ fn checkers(source: &str) -> String {
 fn bugs(source: &str) -> String {
     let folder = Tree::read(&root().join(source));
     let mut topics = BTreeMap::<&str, String>::new();
-    for bug in Mutant::ALL {
+    for bug in Mutation::ALL {
         let path = path_with(&folder, &format!(" {:?} {{", bug.name()));
         let rows = topics.entry(path.trim_end_matches(".rs")).or_default();
         *rows += &format!("| `{}` | {} | {} |\n", bug.name(), bug.about(), bug.source());

@@ -62,7 +62,7 @@ enum Action {
 /// Refuses a scenario with a line that cannot be played. Returns what its faults of disks must intercept.
 pub(crate) fn check(scenario: &Scenario) -> Result<Calls, String> {
     let refuse = |line: &dyn std::fmt::Display, why: &str| Err(format!("`{line}` cannot be played for real: {why}"));
-    if let Some(mutation) = scenario.mutation {
+    if let Some(mutation) = scenario.knobs.mutation {
         return refuse(&format!("mutation {}", mutation.name()), "only the simulator has deliberate bugs");
     }
     if let Some(setting) = scenario.knobs.work.iter().find(|entry| entry.contains(' ')) {

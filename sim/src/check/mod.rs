@@ -84,15 +84,12 @@ use lockstep_proto::etcdserverpb::{AlarmMember, InternalRaftRequest};
 use lockstep_proto::mvccpb::{Event, KeyValue};
 use lockstep_proto::raftpb::{Entry, EntryType, HardState, Message};
 
-#[doc(hidden)]
 pub use self::model::Served;
 use crate::facts::Fact;
 use crate::health::Health;
 use crate::history::{Operation, Outcome, Turn};
 use crate::knobs::Knobs;
 use crate::ops::{LockOp, WatchSpec};
-#[doc(hidden)]
-pub use crate::released::check::{Heard, mirror, progress, space};
 use crate::restored::Former;
 
 mod admission;
@@ -218,10 +215,8 @@ pub enum Seen<'a> {
     /// Something happens at the gates of this member.
     Turn { member: u64, turn: &'a Turn },
     /// A member serves a request.
-    #[doc(hidden)]
     Served { member: u64, served: &'a Served<'a> },
     /// Something happens within this member that no client sees.
-    #[doc(hidden)]
     Within { member: u64, fact: &'a Fact<'a> },
     /// The health of members or links has changed.
     Health(&'a Health),
@@ -316,10 +311,6 @@ pub trait Checker {
     fn name(&self) -> &'static str;
 
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection>;
-
-    /// A member proposes to remove this one. This is no event, because [`Seen`] is released, and can gain no variant.
-    #[doc(hidden)]
-    fn removal_proposed(&mut self, _member: u64) {}
 }
 
 /// What a checker found wrong.
@@ -352,7 +343,7 @@ impl Objection {
 pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
     let members = knobs.members;
     // Seeds and their records have `go-clients`. Other scenarios keep the verdicts that they were written for.
-    let progress_ms = if knobs.go_clients().is_empty() && knobs.pre_vote > 0 { knobs.core_ms } else { 0 };
+    let progress_ms = if knobs.go_clients.is_empty() && knobs.pre_vote > 0 { knobs.core_ms } else { 0 };
     vec![
         Box::new(election_safety::ElectionSafety::default()),
         Box::new(durability::Durability::new(members)),

@@ -71,7 +71,7 @@ impl NoLeader {
         NoLeader {
             election_us: knobs.election_ms * 1_000,
             slack_us,
-            clients: knobs.go_clients(),
+            clients: knobs.go_clients.clone(),
             message_us: knobs.delay_us + knobs.latest_message_us(),
             machines: knobs.machines(),
             checks_quorum: knobs.check_quorum > 0,

@@ -26,7 +26,7 @@ struct Member {
 
 impl Withdrawals {
     pub(super) fn new(knobs: &Knobs) -> Withdrawals {
-        let is_on = knobs.propose_again > 0 && knobs.plain_member == 0 && !knobs.go_clients().is_empty();
+        let is_on = knobs.propose_again > 0 && knobs.plain_member == 0 && !knobs.go_clients.is_empty();
         Withdrawals { is_on, of: PerMember::default() }
     }
 

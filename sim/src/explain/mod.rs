@@ -191,7 +191,7 @@ fn facts(report: &Report) -> String {
         format!("{} faults", report.faults.values().sum::<u64>()),
     ];
     facts.extend(report.seed.map(|seed| format!("seed {seed}")));
-    facts.extend(report.scenario.mutant().map(|mutation| format!("mutation {}", mutation.name())));
+    facts.extend(report.scenario.knobs.mutation.map(|mutation| format!("mutation {}", mutation.name())));
     facts.push(format!("trace {}", report.trace_hash));
     facts.join(" · ")
 }

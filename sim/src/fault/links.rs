@@ -6,10 +6,8 @@
 //! scenario lines are easy to read.
 
 use crate::fault::{DrawContext, Target};
-#[doc(hidden)]
-pub use crate::links::Links;
+use crate::links::Links;
 use crate::random::Random;
-pub use crate::released::methods::present;
 use crate::words::{Words, print_time};
 
 /// The longest time that a scenario line may state. A longer time is probably a typing error, and simulating it

@@ -27,10 +27,7 @@ use crate::disk::MemDisk;
 use crate::knobs::Knobs;
 use crate::network::Impairment;
 use crate::random::Random;
-#[doc(hidden)]
-pub use crate::released::fault::{Sight, loss, out, rot, weather};
-#[doc(hidden)]
-pub use crate::words::{Words, parse_time_us, print_members, print_time};
+pub use crate::words::Words;
 use crate::world::World;
 
 mod bandwidth;
@@ -58,7 +55,6 @@ pub mod force_new_cluster;
 pub mod fsync_error;
 pub mod full;
 pub mod half_open;
-#[doc(hidden)]
 pub mod knob;
 pub mod latency;
 pub mod left_out;
@@ -118,7 +114,6 @@ pub trait Fault: fmt::Display + fmt::Debug {
     }
 
     /// `Some` if this line sets a knob for some members.
-    #[doc(hidden)]
     fn member_knob(&self) -> Option<&knob::MemberKnob> {
         None
     }
@@ -136,13 +131,11 @@ pub trait Fault: fmt::Display + fmt::Debug {
     }
 
     /// [`Fault::strike`] of the built-in faults, which do not know the world.
-    #[doc(hidden)]
     fn inject(&self, _target: &mut dyn Target) -> Result<(), String> {
         Err(format!("{} does not implement `Fault::strike`", self.kind()))
     }
 
     /// [`Fault::end`] of the built-in faults.
-    #[doc(hidden)]
     fn heal(&self, _target: &mut dyn Target) {}
 }
 

@@ -1,7 +1,6 @@
 //! A member's part in a quick failover: its flags, the way of its messages, and the writes that it proposes again.
 
 use lockstep_core::member::apply::Reply;
-use lockstep_core::member::driver::Failover;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::leaderless::Leadership;
 use lockstep_core::member::membership::replica;

@@ -13,8 +13,8 @@ use lockstep_core::member::apply::{self, Response};
 use lockstep_core::member::auth::{Auth, Identity};
 use lockstep_core::member::boot;
 use lockstep_core::member::driver::{
-    self, ApplyStage, BackendStage, ConsensusMessage, ConsensusStage, Failover, Job, LogStage, Snapshots, Stages,
-    ToApply, ToBackend, ToLog, WaitingReads,
+    self, ApplyStage, BackendStage, ConsensusStage, Job, LogStage, Snapshots, Stages, ToApply, ToBackend, ToConsensus,
+    ToLog, WaitingReads,
 };
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::hashes::CompactionHashes;
@@ -123,7 +123,6 @@ impl Setup {
         }
     }
 
-    #[doc(hidden)]
     pub fn boot_config(&self, id: u64) -> boot::Config {
         let initial_member = |id| Member {
             id,
@@ -250,7 +249,7 @@ struct Process {
     transfers: transfers::Transfers,
     epoch: u64,
     nonce: Nonce,
-    to_consensus: Inbox<ConsensusMessage>,
+    to_consensus: Inbox<ToConsensus>,
     to_log: VecDeque<ToLog>,
     to_apply: Inbox<ToApply>,
     to_backend: VecDeque<ToBackend>,
@@ -692,7 +691,7 @@ impl Process {
     }
 
     fn input(&mut self, input: Input) {
-        self.to_consensus.push(ConsensusMessage::Input(input));
+        self.to_consensus.push(ToConsensus::Input(input));
     }
 
     /// Proposes a request in the member's own name. Returns its id.

@@ -132,13 +132,11 @@ impl SimMember {
 
     /// Renews a lease. `term` is the term for which a read-index round has confirmed that this member leads.
     /// Returns `None` if the process is not running.
-    #[doc(hidden)]
     pub fn renew(&mut self, lease: i64, term: u64) -> Option<Renewal> {
         let now = self.now;
         self.process.as_mut().map(|process| process.keeping.renew(now, lease, term))
     }
 
-    #[doc(hidden)]
     pub fn time_to_live(&mut self, lease: i64, term: u64) -> Option<TimeToLive> {
         let now = self.now;
         self.process.as_mut().map(|process| process.keeping.time_to_live(now, lease, term))

@@ -3,7 +3,7 @@
 use std::mem::discriminant;
 
 use lockstep_core::member::apply;
-use lockstep_core::member::driver::{Done, Failover, Job, NeverFull, Output, ToApply, ToBackend};
+use lockstep_core::member::driver::{Done, Job, NeverFull, Output, ToApply, ToBackend};
 use lockstep_core::ports::clock::Instant;
 
 use super::{Event, Process, SimMember};
@@ -12,7 +12,7 @@ impl SimMember {
     /// Consensus processes all messages that wait for it.
     pub fn step(&mut self, now: Instant) -> Vec<Event> {
         self.now = now;
-        self.run(|process, out| process.consensus.step_with(now, process.to_consensus.take(usize::MAX), out));
+        self.run(|process, out| process.consensus.step(now, process.to_consensus.take(usize::MAX), out));
         self.take_events()
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use lockstep_core::member::driver::{ConsensusMessage, Turn, unless_diverged};
+use lockstep_core::member::driver::{ToConsensus, Turn, unless_diverged};
 use lockstep_core::member::raft::{Input, SnapshotMeta};
 use lockstep_core::member::snapshot;
 use lockstep_core::mvcc::read::Revision;
@@ -77,7 +77,7 @@ impl SimMember {
         let received = received.map(|stored| stored.and_then(compare));
         let ok = matches!(received, Some(Ok(_)));
         match received {
-            Some(Ok(Some(received))) => process.to_consensus.push(ConsensusMessage::Snapshot(received)),
+            Some(Ok(Some(received))) => process.to_consensus.push(ToConsensus::Snapshot(received)),
             Some(Ok(None)) => return self.die("the snapshot lacks writes that this replica has".to_owned()),
             Some(Err(error)) if self.disk.crashed() => return self.die(error.to_string()),
             Some(Err(_)) | None => sometimes!("received snapshot could not be taken"),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep_core::member::apply::alarm::fits_quota;
 use lockstep_core::member::apply::command::Command;
-use lockstep_core::member::driver::{ConsensusMessage, SMALL_BATCH_WAIT_MS, admission};
+use lockstep_core::member::driver::{SMALL_BATCH_WAIT_MS, ToConsensus, admission};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, Passed, Proposals, Ticket, cost, work};
 use lockstep_core::member::jobs::quota::{self, Recheck};
@@ -150,7 +150,7 @@ impl SimMember {
     pub(crate) fn give_up(&mut self, id: u64) {
         let Some(process) = &mut self.process else { return };
         if process.proposed.remove(&id).is_some() {
-            process.to_consensus.push(ConsensusMessage::Withdraw(id));
+            process.to_consensus.push(ToConsensus::Withdraw(id));
         }
         process.turns.short.remove(&id);
         let Some(write) = process.turns.open.get_mut(&id) else { return };

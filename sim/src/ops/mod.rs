@@ -13,7 +13,6 @@ pub mod watch;
 
 use std::fmt;
 
-#[doc(hidden)]
 pub use api::{ApiAnswer, ApiOp};
 pub use lease::LeaseOp;
 pub use lock::LockOp;
@@ -63,7 +62,6 @@ pub enum OpAnswer {
     /// The previous value of a key that was put.
     Was(Option<String>),
     V2(V2Answer),
-    #[doc(hidden)]
     Api(ApiAnswer),
 }
 

@@ -5,7 +5,7 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 
 use super::mutants::{guided, scripted};
 use super::options::{Seeds, WorldArgs, check_compiled_in, jobs, parse_budget, parse_jobs, parse_mutation};
@@ -28,7 +28,7 @@ const NOT_FOUND: u64 = u64::MAX;
 pub(crate) struct Args {
     /// The deliberate bugs; unless given, those that bear the number of an etcd bug
     #[arg(long, value_name = "NAME,NAME", value_delimiter = ',', value_parser = parse_mutation)]
-    id: Vec<Mutant>,
+    id: Vec<Mutation>,
     /// Number of searches for each bug
     #[arg(long, value_name = "COUNT", default_value = "20")]
     starts: NonZeroUsize,
@@ -45,7 +45,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(console: &mut Console, mut args: Args) -> Outcome {
     if args.id.is_empty() {
-        args.id = Mutant::ALL.iter().copied().filter(|mutation| is_hunted(*mutation)).collect();
+        args.id = Mutation::ALL.iter().copied().filter(|mutation| is_hunted(*mutation)).collect();
     }
     check_compiled_in(args.id.first().copied())?;
     writeln!(console.out, "{}\n", if args.blind { UNGUIDED } else { GUIDED })?;
@@ -69,19 +69,19 @@ pub(crate) fn run(console: &mut Console, mut args: Args) -> Outcome {
 }
 
 /// Whether this is a bug of etcd that seeds search for. Playing a scenario is no search.
-fn is_hunted(mutation: Mutant) -> bool {
+fn is_hunted(mutation: Mutation) -> bool {
     let is_numbered = ["etcd #", "etcd CVE-"].iter().any(|number| mutation.source().starts_with(number));
     is_numbered && scripted(mutation, 0, &[]).is_none()
 }
 
 /// Returns the CPU time in milliseconds and the number of seeds of each start.
-fn search(console: &mut Console, args: &Args, mutation: Mutant) -> Result<Vec<(u64, u64)>, CommandError> {
+fn search(console: &mut Console, args: &Args, mutation: Mutation) -> Result<Vec<(u64, u64)>, CommandError> {
     let work = |seed| {
         let source = match args.blind {
             true => Source::seed(seed, WorldArgs::default().draw(seed)),
             false => guided(UNTIL_MS, mutation, seed),
         };
-        let row = source.with_mutant(mutation).play();
+        let row = source.with_mutation(mutation).play();
         let counts = |checker| args.blind || mutation.checkers().contains(&checker);
         (row.cpu, matches!(row.verdict, Verdict::Fail { checker, .. } if counts(checker)))
     };

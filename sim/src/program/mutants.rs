@@ -11,7 +11,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use serde_json::json;
 
 use super::options::{
@@ -42,21 +42,21 @@ const TURNS: usize = 4;
 const LEAST_SHARE: Duration = Duration::from_secs(5);
 const SHRINK_AT_MOST: Duration = Duration::from_secs(20);
 /// Mutants that need lines which few seeds draw. Each is tested with a scenario, whose timing the seeds vary.
-const SCRIPTED: [(Mutant, &str); 10] = [
-    (Mutant::ChainNeverRead, LOST_OBJECTS),
-    (Mutant::PrunedUnverified, LOST_OBJECTS),
-    (Mutant::ConflictTakenForSuccess, LOST_OBJECTS),
-    (Mutant::RemovedMemberHeard, include_str!("../../scenarios/removed-member-campaigns.scenario")),
-    (Mutant::LearnerRefusesToVote, include_str!("../../scenarios/promoted-unaware.scenario")),
-    (Mutant::ReplicaConfirmsRead, include_str!("../../scenarios/replica-beside-old-leader.scenario")),
-    (Mutant::LeaderLeavesAtOnce, include_str!("../../scenarios/removed-leader-is-needed.scenario")),
-    (Mutant::OldPreVoteIgnored, LAST_WITHOUT_PRE_VOTE),
-    (Mutant::WipedMemberUnguarded, include_str!("../../scenarios/wiped-member.scenario")),
-    (Mutant::DamagedMembersSuffice, DAMAGED_STAY),
+const SCRIPTED: [(Mutation, &str); 10] = [
+    (Mutation::ChainNeverRead, LOST_OBJECTS),
+    (Mutation::PrunedUnverified, LOST_OBJECTS),
+    (Mutation::ConflictTakenForSuccess, LOST_OBJECTS),
+    (Mutation::RemovedMemberHeard, include_str!("../../scenarios/removed-member-campaigns.scenario")),
+    (Mutation::LearnerRefusesToVote, include_str!("../../scenarios/promoted-unaware.scenario")),
+    (Mutation::ReplicaConfirmsRead, include_str!("../../scenarios/replica-beside-old-leader.scenario")),
+    (Mutation::LeaderLeavesAtOnce, include_str!("../../scenarios/removed-leader-is-needed.scenario")),
+    (Mutation::OldPreVoteIgnored, LAST_WITHOUT_PRE_VOTE),
+    (Mutation::WipedMemberUnguarded, include_str!("../../scenarios/wiped-member.scenario")),
+    (Mutation::DamagedMembersSuffice, DAMAGED_STAY),
 ];
 /// Mutants that long runs seldom expose, each with the subject of its episodes.
-const IN_EPISODES: [(Mutant, &str); 2] =
-    [(Mutant::DetourNeverTried, "relays"), (Mutant::RelayOverloadsLink, "narrow-relays")];
+const IN_EPISODES: [(Mutation, &str); 2] =
+    [(Mutation::DetourNeverTried, "relays"), (Mutation::RelayOverloadsLink, "narrow-relays")];
 const LOST_OBJECTS: &str = include_str!("../../scenarios/bucket-loses-objects.scenario");
 const DAMAGED_STAY: &str =
     "members 3\nuntil 30s\ndefaults server\nknob spares 2\n7s operator damage-values 3,1\n9s operator retain 3,1\n";
@@ -70,7 +70,7 @@ const END: &str = "<!-- end: lockstep-sim mutants --table -->";
 pub(crate) struct Args {
     /// Test only these mutants
     #[arg(long, value_name = "NAME,NAME", value_delimiter = ',', value_parser = parse_mutation)]
-    id: Vec<Mutant>,
+    id: Vec<Mutation>,
     /// Range of seeds to search for a failure, both ends included
     #[arg(long, value_name = "A..B", default_value = "1..2000", value_parser = parse_seeds)]
     seeds: Seeds,
@@ -96,7 +96,7 @@ pub(crate) struct Args {
 
 /// A row of the kill table.
 struct Kill {
-    mutation: Mutant,
+    mutation: Mutation,
     /// The first failure that one of the mutation's checkers reported.
     found: Option<Found>,
     /// Number of seeds that were run, up to and including the first that failed.
@@ -155,21 +155,21 @@ impl Kill {
 }
 
 pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
-    check_compiled_in(Mutant::ALL.first().copied())?;
+    check_compiled_in(Mutation::ALL.first().copied())?;
     if let Some(folder) = &args.save {
         save::prepare(folder)?;
     }
     if let Some(file) = &args.table {
         with_table(file, "")?;
     }
-    let mutations = if args.id.is_empty() { Mutant::ALL.to_vec() } else { args.id.clone() };
+    let mutations = if args.id.is_empty() { Mutation::ALL.to_vec() } else { args.id.clone() };
     let deadline = Instant::now() + args.budget;
     if !args.json {
         writeln!(console.out, "{:30} {:>6} {:>6}  {:14}  killed by", "mutant", "seeds", "lines", "without faults")?;
     }
     // A mutant that was not caught in its share of the time goes back to the end of the queue. It is tried again if
     // the other mutants leave time over.
-    let mut waiting: VecDeque<(Mutant, u64)> = mutations.iter().map(|mutation| (*mutation, 0)).collect();
+    let mut waiting: VecDeque<(Mutation, u64)> = mutations.iter().map(|mutation| (*mutation, 0)).collect();
     let mut kills = Vec::new();
     let mut turns = 0;
     while let Some((mutation, tried)) = waiting.pop_front() {
@@ -213,7 +213,7 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
 fn hunt(
     console: &mut Console,
     args: &Args,
-    mutation: Mutant,
+    mutation: Mutation,
     tried: u64,
     share: Duration,
 ) -> Result<Kill, CommandError> {
@@ -221,7 +221,7 @@ fn hunt(
     let mut kill = Kill { mutation, found: None, seeds: tried, but: None, out_of_time: false, lines: None };
     let mut progress = Progress::new(console.terminal, args.seeds.count());
     let seeds = Seeds { first: args.seeds.first + tried, ..args.seeds };
-    let work = |seed| guided(args.until, mutation, seed).with_mutant(mutation).play();
+    let work = |seed| guided(args.until, mutation, seed).with_mutation(mutation).play();
     each_in_order(seeds, jobs(args.jobs), Some(deadline), work, |seed, row| {
         kill.seeds += 1;
         kill.found = objection(mutation, seed, &row);
@@ -251,12 +251,12 @@ fn hunt(
 }
 
 /// The run in which this seed tests the mutant.
-pub(super) fn guided(until_ms: u64, mutation: Mutant, seed: u64) -> Source {
+pub(super) fn guided(until_ms: u64, mutation: Mutation, seed: u64) -> Source {
     scripted(mutation, seed, &[]).unwrap_or_else(|| Source::seed(seed, guided_knobs(until_ms, mutation, seed)))
 }
 
 /// The scenario of a mutant in [`SCRIPTED`], without some kinds of fault.
-pub(super) fn scripted(mutation: Mutant, seed: u64, without: &[&str]) -> Option<Source> {
+pub(super) fn scripted(mutation: Mutation, seed: u64, without: &[&str]) -> Option<Source> {
     let (_, text) = SCRIPTED.iter().find(|(scripted, _)| *scripted == mutation)?;
     let mut scenario = Scenario::parse(text).expect("a shipped scenario parses");
     (scenario.knobs.draw_seed, scenario.knobs.named_checkers_only) = (seed, 1);
@@ -265,7 +265,7 @@ pub(super) fn scripted(mutation: Mutant, seed: u64, without: &[&str]) -> Option<
 }
 
 /// The knobs of the cluster in which this seed tests the mutant.
-fn guided_knobs(until_ms: u64, mutation: Mutant, seed: u64) -> Knobs {
+fn guided_knobs(until_ms: u64, mutation: Mutation, seed: u64) -> Knobs {
     if let Some(subject) = SUBJECTS.iter().find(|subject| IN_EPISODES.contains(&(mutation, subject.name))) {
         return Knobs { named_checkers_only: 1, ..subject.draw(seed, mutation.members()) };
     }
@@ -297,7 +297,7 @@ fn guided_knobs(until_ms: u64, mutation: Mutant, seed: u64) -> Knobs {
 }
 
 /// Returns the run's failure if one of the checkers that the mutation names reported it.
-fn objection(mutation: Mutant, seed: u64, row: &Row) -> Option<Found> {
+fn objection(mutation: Mutation, seed: u64, row: &Row) -> Option<Found> {
     let Verdict::Fail { checker, .. } = row.verdict else { return None };
     let signature = row.verdict.signature()?;
     mutation.checkers().contains(&checker).then_some(Found { seed, checker, signature })
@@ -307,7 +307,7 @@ fn objection(mutation: Mutant, seed: u64, row: &Row) -> Option<Found> {
 /// the bug but without the faults that trigger it. If one of these runs fails as well, the kill does not count, and
 /// the reason is returned. With `--save`, that run is also saved, as `MUTANT-doubt`, because no other command can
 /// repeat it: its knobs depend on the mutation.
-fn doubt(console: &Console, args: &Args, mutation: Mutant, last: u64) -> Result<Option<String>, CommandError> {
+fn doubt(console: &Console, args: &Args, mutation: Mutation, last: u64) -> Result<Option<String>, CommandError> {
     let seeds = Seeds { first: args.seeds.first, last };
     let without: BTreeSet<String> = mutation.trigger().iter().map(|kind| (*kind).to_owned()).collect();
     let source = |seed| guided(args.until, mutation, seed);
@@ -321,7 +321,7 @@ fn doubt(console: &Console, args: &Args, mutation: Mutant, last: u64) -> Result<
             return None;
         }
         let options = Options { without: without.clone(), ..Options::default() };
-        let calm = scripted(mutation, seed, mutation.trigger()).unwrap_or_else(|| source(seed)).with_mutant(mutation);
+        let calm = scripted(mutation, seed, mutation.trigger()).unwrap_or_else(|| source(seed)).with_mutation(mutation);
         let untriggered = play(calm.clone(), options.clone(), Keep::default(), false);
         let found = objection(mutation, seed, &untriggered)?;
         Some((calm, options, format!("seed {seed} fails without its triggers too: {}", found.signature)))
@@ -339,8 +339,8 @@ fn doubt(console: &Console, args: &Args, mutation: Mutant, last: u64) -> Result<
     Ok(Some(story))
 }
 
-fn shrunk(args: &Args, mutation: Mutant, found: &Found, time: Duration) -> Small {
-    let source = guided(args.until, mutation, found.seed).with_mutant(mutation);
+fn shrunk(args: &Args, mutation: Mutation, found: &Found, time: Duration) -> Small {
+    let source = guided(args.until, mutation, found.seed).with_mutation(mutation);
     let keep =
         Keep { record: Some(vec![mutation.about().to_owned(), mutation.source().to_owned()]), ..Keep::default() };
     let record = play(source, Options::default(), keep, false).record.expect("the record was requested");

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 
 use super::CommandError;
 use crate::fault;
@@ -48,7 +48,7 @@ pub(crate) struct WorldArgs {
     pub knobs: Vec<(String, u64)>,
     /// Deliberate bug to enable
     #[arg(long, value_name = "NAME", value_parser = parse_mutation)]
-    pub mutation: Option<Mutant>,
+    pub mutation: Option<Mutation>,
     /// Run outside of madsim, even in a build that has it
     #[arg(long, hide = true)]
     pub bare: bool,
@@ -66,14 +66,14 @@ impl WorldArgs {
         };
         if !self.faults.is_empty() {
             knobs.faults = self.faults.iter().cloned().collect();
-            knobs.set_episode(knobs.episode().and(Some("")));
+            knobs.episode = knobs.episode.and(Some(String::new()));
         }
         let is_drawn = self.faults.is_empty() && self.profile.unwrap_or_default() == Profile::Swarm;
         knobs.add_replicas(self.replicas.unwrap_or(if is_drawn { Knobs::draw_replicas(seed) } else { 0 }));
         for (name, value) in &self.knobs {
             knobs.set(name, *value).expect("the parser has checked the name");
         }
-        knobs.set_mutant(self.mutation);
+        knobs.mutation = self.mutation;
         knobs
     }
 
@@ -216,16 +216,16 @@ pub fn parse_knob(word: &str) -> Result<(String, u64), String> {
     Ok((name.to_owned(), value))
 }
 
-pub(crate) fn check_compiled_in(mutation: Option<Mutant>) -> Result<(), String> {
+pub(crate) fn check_compiled_in(mutation: Option<Mutation>) -> Result<(), String> {
     if mutation.is_some() && !lockstep_core::mutation::COMPILED_IN {
         return Err("this build does not contain the deliberate bugs: `make sim-build` makes one that does".to_owned());
     }
     Ok(())
 }
 
-pub(crate) fn parse_mutation(word: &str) -> Result<Mutant, String> {
-    let known = || Mutant::ALL.iter().map(|mutation| mutation.name()).collect::<Vec<_>>().join(", ");
-    Mutant::parse(word).ok_or_else(|| format!("the deliberate bugs are {}", known()))
+pub(crate) fn parse_mutation(word: &str) -> Result<Mutation, String> {
+    let known = || Mutation::ALL.iter().map(|mutation| mutation.name()).collect::<Vec<_>>().join(", ");
+    Mutation::parse(word).ok_or_else(|| format!("the deliberate bugs are {}", known()))
 }
 
 /// Checks that a result can be written to `path`. Commands call this before the work that produces the result. The

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::mutation::COMPILED_IN;
 use lockstep_proto::raftpb::MessageType;
 use serde_json::{Value, json};
@@ -41,11 +41,11 @@ impl Source {
         Source::Seed { seed, knobs: Box::new(knobs) }
     }
 
-    pub(super) fn with_mutant(mut self, mutant: Mutant) -> Source {
+    pub(super) fn with_mutation(mut self, mutant: Mutation) -> Source {
         match &mut self {
-            Source::Seed { knobs, .. } => knobs.set_mutant(Some(mutant)),
+            Source::Seed { knobs, .. } => knobs.mutation = Some(mutant),
             Source::Text(text) => {
-                *text = Scenario::parse(text).expect("it was parsed before").with_mutant(Some(mutant)).to_string();
+                *text = Scenario::parse(text).expect("it was parsed before").with_mutation(Some(mutant)).to_string();
             }
         }
         self

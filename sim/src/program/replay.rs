@@ -70,7 +70,7 @@ fn run_file(console: &mut Console, args: &Args) -> Outcome {
     }
     if args.format.is_text() {
         writeln!(console.out, "{}, {}", console.version(), args.scenario.file.display())?;
-        if let Some(mutation) = scenario.mutant() {
+        if let Some(mutation) = scenario.knobs.mutation {
             writeln!(console.out, "mutation {}", mutation.name())?;
         }
         if !scenario.has_load() {

@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 
 use super::options::{check_compiled_in, parse_knob, parse_mutation};
 use crate::scenario::Scenario;
@@ -22,7 +22,7 @@ pub(crate) struct ScenarioArgs {
     pub seed: Option<u64>,
     /// Deliberate bug to enable, instead of that of the file
     #[arg(long, value_name = "NAME", value_parser = parse_mutation)]
-    pub mutation: Option<Mutant>,
+    pub mutation: Option<Mutation>,
 }
 
 impl ScenarioArgs {
@@ -31,7 +31,7 @@ impl ScenarioArgs {
         let scenario = read_to_simulate(&self.file)?.with_knobs(&knobs.collect::<Vec<_>>())?;
         check_compiled_in(self.mutation)?;
         Ok(match self.mutation {
-            Some(mutation) => Scenario { trace: None, ..scenario.with_mutant(Some(mutation)) },
+            Some(mutation) => Scenario { trace: None, ..scenario.with_mutation(Some(mutation)) },
             None => scenario,
         })
     }
@@ -68,7 +68,7 @@ pub fn read_scenario(path: &Path) -> Result<Scenario, String> {
 
 pub(super) fn read_to_simulate(path: &Path) -> Result<Scenario, String> {
     let scenario = read_scenario(path)?;
-    check_compiled_in(scenario.mutant()).map(|()| scenario)
+    check_compiled_in(scenario.knobs.mutation).map(|()| scenario)
 }
 
 fn read_text(path: &Path) -> Result<String, String> {

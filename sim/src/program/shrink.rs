@@ -67,12 +67,12 @@ pub(crate) fn smaller(
 ) -> Small {
     let mut runs = 0;
     let fails_clean = |scenario: &Scenario| {
-        let clean = scenario.clone().with_mutant(None);
+        let clean = scenario.clone().with_mutation(None);
         signature_of(&clean.to_string()).as_deref() == Some(signature)
     };
     // If the given scenario fails only with its deliberate bug, the same must hold for each smaller scenario.
     // Otherwise the shrinker could end at a failure that has nothing to do with the bug.
-    let is_to_blame = scenario.mutant().is_some() && !fails_clean(scenario);
+    let is_to_blame = scenario.knobs.mutation.is_some() && !fails_clean(scenario);
     // Print each candidate and run the printed text, because `lockstep-sim replay` will run the result from its
     // text, too.
     let mut try_run = |candidate: &Scenario| {

@@ -7,13 +7,12 @@ use crate::knobs::Knobs;
 impl Scenario {
     /// The knobs for the checkers, whose bounds must hold for each member: the longest election timeout, and pre-vote
     /// and check-quorum only if all members always have them.
-    #[doc(hidden)]
     pub fn loosest_knobs(&self) -> Knobs {
         let mut loosest = self.knobs.clone();
         for (_, own) in self.member_knobs() {
             if own.election_ms != self.knobs.election_ms {
                 // The checker `no-leader` has bounds on both sides, so no single timeout suits all members.
-                loosest.set_go_clients([]);
+                loosest.go_clients.clear();
             }
             loosest.election_ms = loosest.election_ms.max(own.election_ms);
             loosest.watch_stream_bytes = loosest.watch_stream_bytes.max(own.watch_stream_bytes);

@@ -29,8 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
-use lockstep_core::Mutant;
-use lockstep_core::mutation::Mutation;
+use lockstep_core::Mutation;
 
 pub(crate) use self::grammar::Grammar;
 pub use self::grammar::Kinds;
@@ -39,7 +38,7 @@ use crate::director::Step;
 use crate::fault::{self, Fault};
 use crate::history::Operation;
 use crate::knobs::{Knobs, LEAST_PHASE_MS};
-use crate::words::{Words, clip, parse_time_us};
+use crate::words::{Words, clip, parse_time_us, print_members};
 use crate::workload;
 
 /// The largest cluster that a scenario may have.
@@ -72,7 +71,6 @@ pub struct Scenario {
     /// The comment lines at the top of the file, before any other line, without `# `.
     pub head: Vec<String>,
     pub knobs: Knobs,
-    pub mutation: Option<Mutation>,
     pub expect: Expect,
     /// The trace hash of the recorded run; `None` if the scenario was not recorded.
     pub trace: Option<String>,
@@ -119,7 +117,6 @@ impl Scenario {
         Scenario {
             head: Vec::new(),
             knobs,
-            mutation: None,
             expect: Expect::Pass,
             trace: None,
             events: Vec::new(),
@@ -171,13 +168,8 @@ impl Scenario {
         self.events.iter().any(|event| event.what.step().is_some_and(|step| step.workload().is_some()))
     }
 
-    pub(crate) fn mutant(&self) -> Option<Mutant> {
-        self.mutation.map(Mutant::of).or(self.knobs.mutant())
-    }
-
-    pub(crate) fn with_mutant(mut self, mutant: Option<Mutant>) -> Scenario {
-        self.mutation = mutant.map(Mutant::name).and_then(Mutation::parse);
-        self.knobs.set_mutant(mutant.filter(|_| self.mutation.is_none()));
+    pub(crate) fn with_mutation(mut self, mutation: Option<Mutation>) -> Scenario {
+        self.knobs.mutation = mutation;
         self
     }
 
@@ -235,11 +227,15 @@ impl fmt::Display for Scenario {
         }
         writeln!(out, "members {}", self.knobs.members)?;
         writeln!(out, "until {}", seconds(self.until_ms().saturating_mul(1_000)))?;
-        if let Some(mutation) = self.mutant() {
+        if let Some(mutation) = self.knobs.mutation {
             writeln!(out, "mutation {}", mutation.name())?;
         }
-        let (settings, work) = self.knobs.settings_and_work();
-        settings.iter().filter(|line| !line.starts_with("mutation")).try_for_each(|line| writeln!(out, "{line}"))?;
+        if self.knobs.auto_defrag {
+            writeln!(out, "auto-defrag on")?;
+        }
+        if !self.knobs.go_clients.is_empty() {
+            writeln!(out, "go-clients {}", print_members(&self.knobs.go_clients))?;
+        }
         if let Expect::Fail(signature) = &self.expect {
             writeln!(out, "expect fail {signature}")?;
         }
@@ -257,7 +253,9 @@ impl fmt::Display for Scenario {
                 writeln!(out, "knob {name} {value}")?;
             }
         }
-        for (name, set, usual) in [("faults", &self.knobs.faults, &plain.faults), ("work", &work, &plain.work)] {
+        for (name, set, usual) in
+            [("faults", &self.knobs.faults, &plain.faults), ("work", &self.knobs.work, &plain.work)]
+        {
             if set != usual {
                 let words: Vec<&str> = set.iter().map(String::as_str).collect();
                 writeln!(out, "{}", format!("{name} {}", words.join(" ")).trim_end())?;
@@ -317,7 +315,7 @@ struct Reader {
     faults: Option<BTreeSet<String>>,
     work: Option<BTreeSet<String>>,
     go_clients: Vec<u64>,
-    mutation: Option<Mutant>,
+    mutation: Option<Mutation>,
     expect: Expect,
     trace: Option<String>,
     points: BTreeMap<Point, usize>,
@@ -381,8 +379,8 @@ impl Reader {
             }
             "mutation" => {
                 let name = words.word("the mutation's name")?;
-                let mutation = Mutant::parse(name).ok_or_else(|| {
-                    let all: Vec<&str> = Mutant::ALL.iter().map(|mutation| mutation.name()).collect();
+                let mutation = Mutation::parse(name).ok_or_else(|| {
+                    let all: Vec<&str> = Mutation::ALL.iter().map(|mutation| mutation.name()).collect();
                     format!("there is no mutation {:?}; there are: {}", clip(name), all.join(" "))
                 })?;
                 self.mutation = Some(mutation);
@@ -467,15 +465,15 @@ impl Reader {
             }
             knobs.faults = self.faults.take().unwrap_or(knobs.faults);
             knobs.work = self.work.take().unwrap_or(knobs.work);
-            knobs.set_go_clients(self.go_clients.drain(..));
-            knobs.set_auto_defrag(self.said.contains_key("auto-defrag"));
+            knobs.go_clients = std::mem::take(&mut self.go_clients);
+            knobs.auto_defrag = self.said.contains_key("auto-defrag");
             let scenario = Scenario {
                 head: std::mem::take(&mut self.head),
                 expect: std::mem::take(&mut self.expect),
                 trace: self.trace.take(),
                 ..Scenario::new(knobs)
             };
-            self.scenario = Some(scenario.with_mutant(self.mutation));
+            self.scenario = Some(scenario.with_mutation(self.mutation));
         }
         Ok(self.scenario.as_mut().expect("just made"))
     }

@@ -296,7 +296,8 @@ fn shift_operations(scenario: &mut Scenario, later_ms: u64) {
 fn plain_knobs(scenario: &mut Scenario) {
     let Knobs { members, spares, clients, safety_ms, core_ms, rest_ms, .. } = scenario.knobs;
     let mut plain = Knobs::plain(members, scenario.until_ms());
-    plain.work.extend(scenario.knobs.settings_and_work().0);
+    let Knobs { ref go_clients, auto_defrag, mutation, .. } = scenario.knobs;
+    (plain.go_clients, plain.auto_defrag, plain.mutation) = (go_clients.clone(), auto_defrag, mutation);
     let Knobs { early_election, propose_again, relay, auto_repair, publish, strict_reconfig, .. } = scenario.knobs;
     let plain = Knobs { early_election, propose_again, relay, auto_repair, publish, strict_reconfig, ..plain };
     scenario.knobs = Knobs { spares, clients, safety_ms, core_ms, rest_ms, ..plain };

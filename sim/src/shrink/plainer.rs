@@ -147,8 +147,11 @@ impl Hunt<'_> {
     }
 
     fn usual_knobs(&mut self) {
-        for setting in self.best.knobs.settings_and_work().0.iter().filter(|line| !line.starts_with("mutation")) {
-            self.edit(|s| _ = s.knobs.work.remove(setting));
+        if self.best.knobs.auto_defrag {
+            self.edit(|s| s.knobs.auto_defrag = false);
+        }
+        if !self.best.knobs.go_clients.is_empty() {
+            self.edit(|s| s.knobs.go_clients.clear());
         }
         let mut plain = self.best.clone();
         plain_knobs(&mut plain);

@@ -46,9 +46,7 @@ use crate::history::{Operation, Outcome};
 use crate::ops::ApiOp;
 use crate::random::Random;
 
-#[doc(hidden)]
 pub mod api;
-#[doc(hidden)]
 pub mod api_server;
 pub mod bank;
 pub mod cas;

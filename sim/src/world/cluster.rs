@@ -188,7 +188,7 @@ impl World {
         let expires = self.site.expires_at(by);
         let id = self.site.machine(by).member.propose_conf_change(request.to_conf_change(), expires)?;
         if let reconfigure::Change::Remove { id } = request {
-            self.site.checkers.iter_mut().for_each(|checker| checker.removal_proposed(*id));
+            self.site.tell(by, Fact::RemovalProposed(*id));
         }
         self.site.cluster.open.push(Open { id, change, index: None });
         self.site.cluster.asked.insert((by, id), change);

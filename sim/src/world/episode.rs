@@ -337,7 +337,7 @@ impl Subject {
         for (name, values) in COMMON_KNOBS.iter().chain(self.knobs) {
             knobs.set(name, *random.pick(values)).expect("the table names knobs");
         }
-        knobs.set_episode(Some(&plot));
+        knobs.episode = Some(plot);
         knobs
     }
 }

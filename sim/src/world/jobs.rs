@@ -72,7 +72,7 @@ impl Jobs {
             routines.push(Box::new(CompactionCheckJob::new(id, knobs.corrupt_check_ms, member.compaction_hashes())));
             routines.push(Box::new(DataCheckJob::new(id, knobs.corrupt_check_ms, 0)));
         }
-        if knobs.auto_defrag() {
+        if knobs.auto_defrag {
             routines.push(Box::new(DefragJob::new(id, false)));
         }
         site.tell(id, Fact::Quota(member.setup().quota_bytes));

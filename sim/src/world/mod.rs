@@ -61,8 +61,7 @@ mod wiped;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use lockstep_core::mutation::Mutation;
-use lockstep_core::{Mutant, marks, tunable};
+use lockstep_core::{Mutation, marks, tunable};
 
 use self::archive::Archives;
 use self::clients::Clients;
@@ -115,8 +114,6 @@ pub struct Options {
     pub keep_timeline: bool,
     /// Kinds of fault that are never drawn at random.
     pub without: BTreeSet<String>,
-    /// A deliberate bug to switch on. If the scenario names a mutation, that mutation is used instead.
-    pub mutation: Option<Mutation>,
 }
 
 /// Your own parts of a run.
@@ -146,7 +143,6 @@ pub struct World {
     site: Site,
     seed: Option<u64>,
     options: Options,
-    mutation: Option<Mutant>,
     expect: Expect,
     head: Vec<String>,
     dice: ElectionDice,
@@ -188,8 +184,8 @@ impl World {
             }
             Script::Seed { seed, mut knobs } => {
                 // The other clients keep asking members that have no leader.
-                knobs.set_go_clients((1..=knobs.clients).step_by(2));
-                knobs.set_auto_defrag(knobs.quota_auto_heal > 0);
+                knobs.go_clients = (1..=knobs.clients).step_by(2).collect();
+                knobs.auto_defrag = knobs.quota_auto_heal > 0;
                 (Some(seed), knobs, None)
             }
             Script::Scenario(scenario) => (None, scenario.knobs.clone(), Some(scenario)),
@@ -208,17 +204,16 @@ impl World {
         let loosest = scenario.as_ref().map_or_else(|| knobs.clone(), Scenario::loosest_knobs);
         let machine = |id| (id, Machine::new(id, &knobs, &dice));
         let machines = (1..=knobs.machines()).map(machine).collect();
-        let (mutation, expect, head, lines) = match scenario {
-            Some(s) => (s.mutant(), s.expect, s.head, s.events),
-            None => (knobs.mutant(), Expect::Pass, Vec::new(), acts),
+        let (expect, head, lines) = match scenario {
+            Some(s) => (s.expect, s.head, s.events),
+            None => (Expect::Pass, Vec::new(), acts),
         };
-        let mutation = mutation.or(options.mutation.map(Mutant::of));
         // The marks and the mutation are thread-local. Marks of an earlier run on this thread are dropped.
         marks::take();
-        Mutant::set(mutation);
+        Mutation::set(knobs.mutation);
         let mut checkers = check::all(&loosest);
         checkers.retain(|checker| loosest.archive_ms > 0 || !checker.name().starts_with("archive"));
-        if let Some(mutation) = mutation.filter(|_| knobs.named_checkers_only > 0) {
+        if let Some(mutation) = knobs.mutation.filter(|_| knobs.named_checkers_only > 0) {
             checkers.retain(|checker| mutation.checkers().contains(&checker.name()));
         }
         checkers.extend(plugins.checkers);
@@ -258,7 +253,6 @@ impl World {
         };
         let mut world = World {
             seed,
-            mutation,
             expect,
             head,
             dice,
@@ -344,7 +338,7 @@ impl World {
             story: unmet.story,
         }));
         self.site.counted.notes.extend(self.site.director.notes());
-        Mutant::set(None);
+        Mutation::set(None);
         let verdict = self.site.verdict.take().unwrap_or(Verdict::Ok);
         if let Some(signature) = verdict.signature() {
             self.expect = Expect::Fail(signature);
@@ -356,7 +350,7 @@ impl World {
         let timeline = self.site.timeline.take().map(|timeline| self.complete(timeline, &verdict));
         let report = Report {
             seed: self.seed,
-            knobs: Knobs { work: self.site.knobs.settings_and_work().1, ..self.site.knobs.clone() },
+            knobs: self.site.knobs.clone(),
             trace_hash: trace_hash.clone(),
             trace_lines: self.site.trace.lines(),
             simulated_us: self.site.now_us,
@@ -372,13 +366,11 @@ impl World {
             scenario: Scenario {
                 head: self.head,
                 knobs: self.site.knobs,
-                mutation: None,
                 expect: self.expect,
                 events: self.directed.unwrap_or(self.record),
                 exceptions: exceptions.collect(),
                 trace: Some(trace_hash),
-            }
-            .with_mutant(self.mutation),
+            },
             trace: self.options.keep_trace.then(|| self.site.trace.into_text()),
             timeline,
             verdict,

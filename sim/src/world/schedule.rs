@@ -14,7 +14,7 @@ use crate::fault::left_out::LeftOut;
 use crate::fault::{self, DrawContext, Fault};
 use crate::knobs::Knobs;
 use crate::random::{Purpose, Random};
-use crate::{scenario, timeline};
+use crate::{scenario, timeline, words};
 
 /// The number of attempts to draw a fault. An attempt fails if the drawn kind of fault is impossible in the current
 /// state of the cluster.
@@ -70,16 +70,16 @@ impl World {
     }
 
     pub(super) fn plan_faults(&mut self, seed: u64) {
-        if self.site.knobs.replicas() > 0 && !self.options.without.contains(REPLICA.name) {
-            self.site.script(2 * REPLICA_US, What::AddReplicas(self.site.knobs.replicas()));
+        if self.site.knobs.replicas > 0 && !self.options.without.contains(REPLICA.name) {
+            self.site.script(2 * REPLICA_US, What::AddReplicas(self.site.knobs.replicas));
         }
-        self.site.knobs.set_replicas(0);
-        let Some(plot) = self.site.knobs.episode().map(str::to_owned) else {
+        self.site.knobs.replicas = 0;
+        let Some(plot) = self.site.knobs.episode.clone() else {
             self.next_fault();
             return self.site.script(self.site.knobs.safety_ms * 1_000 + 1, What::DrawOut);
         };
         // A record lists its faults, and does not need this setting.
-        self.site.knobs.set_episode(None);
+        self.site.knobs.episode = None;
         self.schedule.plot = plot::steps(&plot).map(|(_, fault)| fault).collect();
         self.schedule.left = Some(episode::MOST_FAULTS);
         if let Some(links) =
@@ -182,7 +182,7 @@ impl World {
         let verdict = wiped::admit_wipe(site, fault).and_then(|()| self.schedule.budget.admit(fault, site.standing()));
         let Err(why) = verdict else { return site.phase == Phase::Safety };
         *site.counted.refused.entry(fault.kind()).or_default() += 1;
-        site.counted.notes.push(format!("{}: the budget refuses {fault}: {why}", fault::print_time(site.now_us)));
+        site.counted.notes.push(format!("{}: the budget refuses {fault}: {why}", words::print_time(site.now_us)));
         false
     }
 
@@ -301,7 +301,7 @@ impl World {
             return Ok(());
         }
         let clients = self.clients.client_ids(&self.site);
-        self.site.say(&format!("members {} must get on alone", fault::print_members(&members)));
+        self.site.say(&format!("members {} must get on alone", words::print_members(&members)));
         self.site.show_clocks()?;
         self.site.show(&Seen::Core { members: &members, clients: &clients })
     }

@@ -194,11 +194,11 @@ impl Knobs {
             return;
         }
         self.spares = (self.spares + count).min(MOST_MEMBERS);
-        if self.episode().is_some() {
+        if self.episode.is_some() {
             // The strict checks refuse each addition in the first five seconds, when the faults have begun.
             self.strict_reconfig = 0;
         }
-        self.set_replicas(count);
+        self.replicas = count;
     }
 
     fn with_repairs(mut self, random: &mut Random) -> Knobs {

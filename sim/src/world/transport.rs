@@ -120,7 +120,7 @@ pub(super) fn hang_up(site: &mut Site, id: u64) {
         }
         let drawn_us = duration_us(site, site.knobs.hangup_most_us);
         // The last messages to some peers have not left the process.
-        if drawn_us % 3 == 1 && !site.knobs.go_clients().is_empty() {
+        if drawn_us % 3 == 1 && !site.knobs.go_clients.is_empty() {
             site.events
                 .retain(|_, it| it.member != peer || !matches!(&it.what, What::Arrive(sent, _) if sent.from() == id));
         }

@@ -38,7 +38,6 @@ impl Release {
     }
 
     /// Whether this etcd refuses the puts of nested txns under `NOSPACE`.
-    #[doc(hidden)]
     pub fn counts_nested_puts(self) -> bool {
         self.check(&FIRST_WITH_NESTED_COSTS).is_ok()
     }

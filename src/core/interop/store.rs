@@ -274,13 +274,7 @@ pub trait Keep {
     }
 
     /// Returns additional entries for the new store. They replace existing entries with the same keys.
-    fn extra_entries(&mut self, loaded: &Loaded) -> Vec<(Bucket, Bytes, Bytes)> {
-        self.besides(loaded)
-    }
-
-    /// The name under which programs for 0.1.0 implement `extra_entries`.
-    #[doc(hidden)]
-    fn besides(&mut self, _: &Loaded) -> Vec<(Bucket, Bytes, Bytes)> {
+    fn extra_entries(&mut self, _loaded: &Loaded) -> Vec<(Bucket, Bytes, Bytes)> {
         Vec::new()
     }
 }

@@ -312,7 +312,6 @@ pub fn check_log_continues(first: u64, last: u64, mark: SnapshotMark, applied: u
 }
 
 /// The history of the log, if that is not the store's.
-#[doc(hidden)]
 pub fn other_history(files: &Files, store: History) -> Option<History> {
     let is_outdated = |noted: &History| {
         noted.is_pending() && store.is_inherited() || files.is_unbooted_restore() || mutation!(FormerLogReplayed)
@@ -381,7 +380,6 @@ fn bootstrap(wal: &mut Wal, initial_members: &[Member]) -> Result<(), wal::Error
 }
 
 /// Whether one of these entries removes the member. Such a log cannot be forced into a cluster of its own.
-#[doc(hidden)]
 pub fn removes(entries: &[raftpb::Entry], member: u64) -> bool {
     let changes = entries.iter().filter(|entry| entry.r#type() == raftpb::EntryType::EntryConfChange);
     changes

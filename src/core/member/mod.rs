@@ -13,50 +13,34 @@
 //! block.
 
 pub mod apply;
-#[doc(hidden)]
 pub mod archive;
 pub mod auth;
 pub mod boot;
-#[doc(hidden)]
 pub mod bump;
 pub mod check;
 pub mod driver;
 pub mod error;
-#[doc(hidden)]
 pub mod fair;
 mod intervals;
-#[doc(hidden)]
 pub mod jobs;
 pub mod leaderless;
 pub mod lease;
-#[doc(hidden)]
 pub mod life_cycle;
 pub mod membership;
-#[doc(hidden)]
 pub mod moments;
 pub mod nonce;
-#[doc(hidden)]
 pub mod ops;
-#[doc(hidden)]
 pub mod portable;
-#[doc(hidden)]
 pub mod queue;
 pub mod raft;
-#[doc(hidden)]
 pub mod ready;
-#[doc(hidden)]
 pub mod relay;
-#[doc(hidden)]
 pub mod remains;
-#[doc(hidden)]
 pub mod repair;
-#[doc(hidden)]
 pub mod salvage;
 pub mod skip;
 pub mod snapshot;
-#[doc(hidden)]
 pub mod summary;
-#[doc(hidden)]
 pub mod tenants;
 pub mod v2;
 pub mod watch;

@@ -537,7 +537,6 @@ pub fn has_place(own: &RangeResponse, revision: i64) -> bool {
 }
 
 /// Whether the key exists. Only [`has_place`] tells whether it is the contender's.
-#[doc(hidden)]
 pub fn is_queued(own: &RangeResponse) -> bool {
     !own.kvs.is_empty()
 }

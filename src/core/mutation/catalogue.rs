@@ -1,4 +1,4 @@
-//! The table of all deliberate bugs. The library does not export it, so it may grow.
+//! The table of all deliberate bugs.
 
 #[cfg(feature = "simulation")]
 use std::cell::Cell;
@@ -6,7 +6,7 @@ use std::cell::Cell;
 use super::COMPILED_IN;
 use super::groups::*;
 
-/// The description of a mutation, in addition to its doc comment. The methods of [`Mutant`] explain the fields.
+/// The description of a mutation, in addition to its doc comment. The methods of [`Mutation`] explain the fields.
 struct Row {
     name: &'static str,
     about: &'static str,
@@ -32,17 +32,17 @@ macro_rules! mutations {
     })+) => {
         /// One deliberate bug. The doc comment of each variant says what happens, and how the bug shows.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum Mutant {
+        pub enum Mutation {
             $($(#[doc = $doc])+ $variant,)+
         }
 
-        impl Mutant {
+        impl Mutation {
             /// All mutations, in the order of the table that `lockstep-sim mutants` prints.
-            pub const ALL: &[Mutant] = &[$(Mutant::$variant,)+];
+            pub const ALL: &[Mutation] = &[$(Mutation::$variant,)+];
 
             fn row(self) -> &'static Row {
                 match self {
-                    $(Mutant::$variant => &Row {
+                    $(Mutation::$variant => &Row {
                         name: $name,
                         about: $about,
                         source: $source,
@@ -58,7 +58,7 @@ macro_rules! mutations {
     };
 }
 
-/// Gathers the rows of the listed files, in order, and declares [`Mutant`] with them.
+/// Gathers the rows of the listed files, in order, and declares [`Mutation`] with them.
 macro_rules! collect {
     ([$file:ident $($files:ident)*] [$($rows:tt)*] $($new:tt)*) => {
         super::$file::append_rows! { [$($files)*] [$($rows)* $($new)*] }
@@ -75,14 +75,14 @@ collect! {
     ] []
 }
 
-impl Mutant {
+impl Mutation {
     /// The id of the mutation on the command line and in scenarios, such as `ack-before-fsync`.
     pub fn name(self) -> &'static str {
         self.row().name
     }
 
-    pub fn parse(name: &str) -> Option<Mutant> {
-        Mutant::ALL.iter().copied().find(|mutation| mutation.name() == name)
+    pub fn parse(name: &str) -> Option<Mutation> {
+        Mutation::ALL.iter().copied().find(|mutation| mutation.name() == name)
     }
 
     /// A description of the bug in one line.
@@ -136,7 +136,7 @@ impl Mutant {
 
     /// Switches this mutant, if any, on for this thread, and all others off. Panics if mutants are not [`COMPILED_IN`]:
     /// a run without the requested bug must not count as a run in which the bug survived.
-    pub fn set(mutant: Option<Mutant>) {
+    pub fn set(mutant: Option<Mutation>) {
         assert!(COMPILED_IN || mutant.is_none(), "this build contains no mutations: build with --features simulation");
         #[cfg(feature = "simulation")]
         ON.set(mutant);
@@ -145,5 +145,5 @@ impl Mutant {
 
 #[cfg(feature = "simulation")]
 thread_local! {
-    static ON: Cell<Option<Mutant>> = const { Cell::new(None) };
+    static ON: Cell<Option<Mutation>> = const { Cell::new(None) };
 }

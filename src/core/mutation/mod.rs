@@ -10,14 +10,12 @@
 //!
 //! Without the feature `simulation`, `mutation!(..)` is always false and no bug is compiled in.
 
-pub use self::released::{Mutation, set};
-
 /// Whether this deliberate bug is switched on for this thread.
 #[cfg(feature = "simulation")]
 #[macro_export]
 macro_rules! mutation {
     ($name:ident) => {
-        $crate::Mutant::$name.is_on()
+        $crate::Mutation::$name.is_on()
     };
 }
 
@@ -56,7 +54,6 @@ mod fairness;
 mod groups;
 mod leases;
 mod operators;
-mod released;
 mod repair;
 mod requests;
 mod restarts;

@@ -36,8 +36,8 @@ thread_local! {
 #[error("{0}")]
 pub(crate) struct BadBytes(String);
 
-/// How many [`BadBytes`] this thread has met. On its way through redb and the released errors, such an error becomes a
-/// text. So a caller that must know whether its work has met damage compares this count.
+/// How many [`BadBytes`] this thread has met. On its way through redb, such an error becomes a text.
+/// So a caller that must know whether its work has met damage compares this count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BadReads(u64);
 

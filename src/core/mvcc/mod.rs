@@ -64,7 +64,6 @@ mod values;
 mod verify;
 mod view;
 
-#[doc(hidden)]
 pub use backend::BUG;
 pub use backend::{Backend, Batch, Committed, FORMAT, META_CONSISTENT_INDEX, META_TERM, OpenError};
 pub use blocks::Poison;
@@ -77,7 +76,6 @@ pub use hash::{HashKv, Survivors};
 pub use index::{Meter, Size};
 pub(crate) use index::{Meters, Reach, Span};
 pub use layout::is_store;
-#[doc(hidden)]
 pub use mended::{LostRows, Unmendable};
 pub use overlay::{Bucket, BucketEntry};
 pub(crate) use row::without_value;

@@ -5,7 +5,6 @@
 //! itself. The simulator's implementations are in `sim/`. One contract test checks the real disk and the simulated
 //! one. This module must not use a real clock, socket or file.
 
-#[doc(hidden)]
 pub mod bucket;
 pub mod clock;
 pub mod dice;

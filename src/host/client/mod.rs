@@ -18,7 +18,6 @@
 //! Scripts and people know the errors of etcd's Go client, so this client reports failures in the same form: one
 //! warning for each failed attempt, and a short error text at the end. A call never waits longer than its deadline.
 
-#[doc(hidden)]
 pub mod blocking;
 pub mod channel;
 pub mod concurrency;
@@ -193,7 +192,6 @@ impl Client {
     }
 
     /// Whether the member reports a damaged store. A member that refuses to tell counts as sound.
-    #[doc(hidden)]
     pub async fn is_damaged(&self, deadline: Instant) -> bool {
         own_faults(self, deadline).await.iter().any(|text| text.ends_with("store is damaged"))
     }

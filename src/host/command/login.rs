@@ -84,7 +84,6 @@ pub fn not_empty(line: Option<String>) -> Result<String, String> {
 }
 
 /// Reads the first word of a line.
-#[doc(hidden)]
 pub fn read_word() -> Result<String, String> {
     Ok(read_line()?.unwrap_or_default().split_whitespace().next().unwrap_or_default().to_owned())
 }

@@ -24,7 +24,6 @@ impl<T: CommandLine> CommandLine for Box<T> {
 }
 
 impl Settings {
-    #[doc(hidden)]
     pub fn read(command_line: &mut impl CommandLine) -> Result<Settings, Failure> {
         command_line.settings()
     }
@@ -46,7 +45,6 @@ impl Settings {
 
 impl Client {
     /// Opens the client for this command line, and logs in.
-    #[doc(hidden)]
     pub fn open(command_line: &mut impl CommandLine) -> Result<Client, Failure> {
         Client::open_with(&Settings::read(command_line)?)
     }

@@ -66,7 +66,6 @@ impl Replay {
     }
 
     /// Like [`Replay::apply`], for a long log in many pieces: commits only now and then, and carries out compactions.
-    #[doc(hidden)]
     pub fn follow(&mut self, entries: Vec<Entry>) -> Result<(), Error> {
         self.open_bytes += entries.iter().map(|entry| entry.data().len()).sum::<usize>();
         let commit = (self.open_bytes >= BATCH_BYTES).then_some(Input::Commit);
@@ -74,7 +73,6 @@ impl Replay {
     }
 
     /// Makes a change that no entry describes, and commits it. All entries must be committed.
-    #[doc(hidden)]
     pub fn change<T, E: From<Error>>(
         self,
         change: impl FnOnce(&mut Store) -> Result<T, E>,

@@ -18,12 +18,10 @@
 
 pub mod acceptor;
 pub mod dialer;
-#[doc(hidden)]
 pub mod http1;
 pub mod initial_cluster;
 pub mod limited;
 pub mod peer_codec;
-#[doc(hidden)]
 pub mod port;
 mod sockets;
 pub mod srv;

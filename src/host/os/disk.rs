@@ -67,7 +67,6 @@ impl RealDisk {
     }
 
     /// Lists its open files in `names`.
-    #[doc(hidden)]
     pub fn listing_in(self, names: Arc<Names>) -> RealDisk {
         RealDisk { names, ..self }
     }

@@ -213,7 +213,6 @@ impl FlagSet {
         }
     }
 
-    #[doc(hidden)]
     pub fn merge_env(&mut self, env: &[(String, String)]) -> Result<Vec<Note>, Stop> {
         let mut notes = Vec::new();
         self.read_env(env, &mut notes).map(|()| notes)

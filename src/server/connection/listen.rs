@@ -103,12 +103,6 @@ impl Listener {
         Listener { socket, address, file, early: None, diverted: watch::channel(None).1, askers: Weak::new() }
     }
 
-    /// The former name of [`Listener::into_socket`].
-    #[doc(hidden)]
-    pub fn into_peer(self) -> (Acceptor, Option<SocketFile>) {
-        self.into_socket()
-    }
-
     /// The address of the socket: host and port, or the path of the socket file. If the URL has port 0, the address
     /// has the port that the kernel chose.
     pub fn address(&self) -> &str {

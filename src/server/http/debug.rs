@@ -26,7 +26,6 @@ const INDEX: &str = "cmdline\nprofile?seconds=30\n";
 const DEFAULT_SECONDS: u64 = 30;
 const MAX_SECONDS: u64 = 3600;
 
-#[doc(hidden)]
 pub fn vars(node: Arc<Node>) -> Router {
     vars_with(node, std::env::args().collect())
 }

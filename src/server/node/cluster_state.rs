@@ -21,7 +21,7 @@ pub(crate) struct ClusterState {
     standing: RwLock<Standing>,
     /// The leader's id, or 0 while there is no leader.
     leader: watch::Sender<u64>,
-    /// See [`Failover::recent_leader`](lockstep_core::member::driver::Failover::recent_leader).
+    /// See [`ConsensusStage::recent_leader`](lockstep_core::member::driver::ConsensusStage::recent_leader).
     recent_leader: watch::Sender<Option<(u64, u64)>>,
     leader_changes: IntCounter,
     /// A stream that requires a leader ends when the member has had no leader for this long.

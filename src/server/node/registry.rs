@@ -18,7 +18,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use lockstep_core::member::apply::{self, Reply, Response};
-use lockstep_core::member::driver::ConsensusMessage;
+use lockstep_core::member::driver::ToConsensus;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::ids;
 use lockstep_core::member::queue::Attempts;
@@ -57,7 +57,7 @@ pub(crate) struct Registry {
     reads: Waiting<Granted>,
     /// The open proposals of each call that has set [`ATTEMPTS`].
     followed: Mutex<HashMap<u64, Weak<Mutex<Attempts>>>>,
-    submitted: Batch<ConsensusMessage>,
+    submitted: Batch<ToConsensus>,
     mailbox: Mailbox,
     clock: RealClock,
     /// The answers for the task [`Registry::run`]. `None` in the registry that [`Registry::outside`] creates. It
@@ -139,7 +139,7 @@ impl Registry {
         loop {
             tokio::select! {
                 biased;
-                messages = self.submitted.take() => self.mailbox.step_with(ConsensusMessage::Batch(messages)),
+                messages = self.submitted.take() => self.mailbox.step_with(ToConsensus::Batch(messages)),
                 batch = answers.take() => batch.into_iter().for_each(|answers| self.complete(answers)),
             }
         }
@@ -173,7 +173,7 @@ impl Registry {
         });
         let mut wait = Wait::new(&self.requests, id, until);
         wait.leaves_entry = until != Instant(u64::MAX);
-        self.submit(ConsensusMessage::Input(Input::Propose(proposal)));
+        self.submit(ToConsensus::Input(Input::Propose(proposal)));
         self.wait_or_withdraw(wait).await
     }
 
@@ -187,7 +187,7 @@ impl Registry {
     /// Submits a membership change, and waits until it is applied or has expired.
     pub(crate) async fn propose_conf_change(&self, id: u64, change: Proposal) -> Result<Response> {
         let wait = Wait::new(&self.requests, id, change.expires);
-        self.submit(ConsensusMessage::Input(Input::ProposeConfChange(change)));
+        self.submit(ToConsensus::Input(Input::ProposeConfChange(change)));
         self.wait_or_withdraw(wait).await
     }
 
@@ -203,7 +203,7 @@ impl Registry {
     /// expired.
     pub(crate) async fn read(&self, read: ReadRequest) -> Result<Granted> {
         let wait = Wait::new(&self.reads, read.id, read.expires);
-        self.submit(ConsensusMessage::Input(Input::Read(read)));
+        self.submit(ToConsensus::Input(Input::Read(read)));
         self.wait(wait).await
     }
 
@@ -264,7 +264,7 @@ impl Registry {
         self.followed.lock().values().filter_map(Weak::upgrade).for_each(|attempts| attempts.lock().skipped_entries());
     }
 
-    fn submit(&self, message: ConsensusMessage) {
+    fn submit(&self, message: ToConsensus) {
         if self.answers.is_none() {
             self.mailbox.send(message);
             return;
@@ -313,7 +313,7 @@ struct WithdrawOnDrop<'a> {
 
 impl Drop for WithdrawOnDrop<'_> {
     fn drop(&mut self) {
-        self.registry.submit(ConsensusMessage::Withdraw(self.id));
+        self.registry.submit(ToConsensus::Withdraw(self.id));
     }
 }
 

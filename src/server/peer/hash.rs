@@ -155,7 +155,6 @@ impl HashResponse {
 }
 
 /// Asks whoever answers at these peer URLs for its hash.
-#[doc(hidden)]
 pub async fn get_hash_kv(
     dialer: &Dialer,
     urls: &[String],

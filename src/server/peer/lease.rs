@@ -149,7 +149,6 @@ pub enum LeaseError {
 
 impl LeaseClient {
     /// A client that believes the leader of any cluster.
-    #[doc(hidden)]
     pub fn new(dialer: Dialer) -> LeaseClient {
         LeaseClient::with(dialer, None)
     }

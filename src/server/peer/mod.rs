@@ -256,25 +256,20 @@ pub trait Handler: Send + Sync + 'static {
         self.hash_kv(revision)
     }
     /// Whether this member's log is not that of a replica. It is called after [`Handler::hash_kv`].
-    #[doc(hidden)]
     fn contradicts(&self, _landmarks: Vec<Landmark>) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(false))
     }
     /// What this member tells the peer about its history. With `None`, all peers are accepted by their cluster ID.
-    #[doc(hidden)]
     fn claim(&self, _peer: u64) -> Option<Claim> {
         None
     }
     /// Like [`Handler::claim`], after the process at the peer's URL has answered.
-    #[doc(hidden)]
     fn answered(&self, _peer: u64, _theirs: Option<&Claim>) -> Option<Claim> {
         None
     }
     /// A request from another history has been refused.
-    #[doc(hidden)]
     fn stranger_called(&self, _peer: u64, _theirs: &Claim) {}
     /// A cluster that a recovery has made without this member has answered.
-    #[doc(hidden)]
     fn replaced(&self) {}
     /// Whether `peer` was permanently removed from the cluster.
     fn is_removed(&self, peer: u64) -> bool;

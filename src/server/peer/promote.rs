@@ -105,7 +105,6 @@ pub(crate) async fn has_caught_up(dialer: &Dialer, urls: &[String], id: u64, lim
 }
 
 /// Asks the member with these peer URLs to promote a learner, without a user.
-#[doc(hidden)]
 pub async fn promote(dialer: &Dialer, urls: &[String], id: u64, limit: Duration) -> PromoteAnswer {
     promote_as(dialer, urls, id, None, limit).await
 }

@@ -138,7 +138,6 @@ impl Certificates {
         Certificates { clients, metrics, outgoing, ..Certificates::default() }.announced(systemd)
     }
 
-    #[doc(hidden)]
     pub fn of_proxy(
         clients: Option<Arc<Server>>,
         outgoing: Option<Arc<Client>>,

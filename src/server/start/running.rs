@@ -7,7 +7,7 @@ use lockstep_core::ETCD_VERSION;
 use lockstep_core::member::apply::Input as ApplyInput;
 use lockstep_core::member::apply::Portions;
 use lockstep_core::member::boot::Booted;
-use lockstep_core::member::driver::{Failover, Stages};
+use lockstep_core::member::driver::Stages;
 use lockstep_core::member::fair;
 use lockstep_core::member::leaderless::STREAM_ELECTIONS;
 use lockstep_core::member::lease::min_ttl_s;

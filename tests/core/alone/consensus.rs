@@ -4,7 +4,7 @@
 //! * `Leaders`: after any disturbance, a write costs the least number of messages, a detour carries only bursts, the
 //!   successor of a leader has the longest log, and all members get all writes.
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_sim::random::Random;
 use lockstep_sim::scripted_cluster::ScriptedCluster;
 
@@ -63,7 +63,7 @@ impl Component for Pair {
         ("crash", 1, |pair, random| pair.at_any("crash A lose; restart A", random)),
     ];
     const DEEP_STATES: &[&str] = &["partner stopped"];
-    const MUTANTS: &[Mutant] = &[Mutant::LeaderLeavesAtOnce];
+    const MUTANTS: &[Mutation] = &[Mutation::LeaderLeavesAtOnce];
 
     fn new(random: &mut Random) -> Pair {
         Pair { script: Script::new(2, random), is_removed: false }
@@ -113,7 +113,7 @@ impl Component for Leaders {
         ("write through a detour", 1, Leaders::write_through_detour),
     ];
     const DEEP_STATES: &[&str] = &["messages counted", "successor judged", "burst judged"];
-    const MUTANTS: &[Mutant] = &[Mutant::RelayOverloadsLink];
+    const MUTANTS: &[Mutation] = &[Mutation::RelayOverloadsLink];
 
     fn new(random: &mut Random) -> Leaders {
         let mut script = Script::new(3, random);

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::corruption::{Hashed, alarm};
 use lockstep_core::member::jobs::data_check::{self, DataCheckJob, Finding};
@@ -91,7 +91,7 @@ impl Component for Comparisons {
         }),
     ];
     const DEEP_STATES: &[&str] = &["outvoted", "split", "confirmed beside other data", "undecided", "recount"];
-    const MUTANTS: &[Mutant] = &[Mutant::DataCheckWithoutRead];
+    const MUTANTS: &[Mutation] = &[Mutation::DataCheckWithoutRead];
 
     fn new(random: &mut Random) -> Comparisons {
         let (voters, learners) = (*random.pick(&[1, 2, 3, 3, 3, 4, 5]), random.below(2));

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::member::apply::{self, Applier, Change};
 use lockstep_core::member::watch::{
     Driver, Effect, Feed, Input, MaybeUnread, Options, Response, Subscriber, Watchers, What,
@@ -103,12 +103,12 @@ impl Component for Member {
         "thread slept through a compaction",
         "watcher canceled because compaction overtook it",
     ];
-    const MUTANTS: &[Mutant] = &[
-        Mutant::SleeperMissesDeletion,
-        Mutant::WatcherJoinsSleeper,
-        Mutant::QuietBeyondQueue,
-        Mutant::SleepTakenForLag,
-        Mutant::SleeperHasNoAlarm,
+    const MUTANTS: &[Mutation] = &[
+        Mutation::SleeperMissesDeletion,
+        Mutation::WatcherJoinsSleeper,
+        Mutation::QuietBeyondQueue,
+        Mutation::SleepTakenForLag,
+        Mutation::SleeperHasNoAlarm,
     ];
 
     fn new(random: &mut Random) -> Member {

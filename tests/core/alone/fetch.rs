@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::member::boot::{self, STORE_PATH, WAL_DIR};
 use lockstep_core::member::membership::reconfigure::Change;
 use lockstep_core::member::membership::{Member, Membership};
@@ -60,11 +60,11 @@ impl Component for Fetch {
         "boot put a received snapshot in place",
         "putting aside resumed",
     ];
-    const MUTANTS: &[Mutant] = &[
-        Mutant::FetchedStoreKeepsTerm,
-        Mutant::FetchedStoreCutsLog,
-        Mutant::InstalledBeforeLog,
-        Mutant::StoreReplacedInPlace,
+    const MUTANTS: &[Mutation] = &[
+        Mutation::FetchedStoreKeepsTerm,
+        Mutation::FetchedStoreCutsLog,
+        Mutation::InstalledBeforeLog,
+        Mutation::StoreReplacedInPlace,
     ];
 
     fn new(random: &mut Random) -> Fetch {

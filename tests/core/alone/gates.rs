@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::member::fair::{Flow, Passed, Proposals, SMALL_BYTES, Ticket};
 use lockstep_core::ports::clock::Instant;
 use lockstep_sim::random::Random;
@@ -56,7 +56,7 @@ impl Component for Gates {
         ("tick", 2, |gates, random| gates.tick(*random.pick(&[1, 1, 100, 100, 400, 6_000]))),
     ];
     const DEEP_STATES: &[&str] = &["gate opened because no write returned", "gate grew", "gate shrank", "turn taken"];
-    const MUTANTS: &[Mutant] = &[Mutant::FirstComeFirstServed, Mutant::LostWritesKeepTheirTurn];
+    const MUTANTS: &[Mutation] = &[Mutation::FirstComeFirstServed, Mutation::LostWritesKeepTheirTurn];
 
     fn new(random: &mut Random) -> Gates {
         let flows = (1..=random.between(2, 4)).map(|id| Flow { id, weight: *random.pick(&[1, 1, 2, 5]) }).collect();

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::member::apply::{Applier, Input};
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::border::{Border, Claim};
@@ -61,7 +61,7 @@ impl Component for Histories {
         ("upgrade", 1, |all, random| all.at_any(random, Cluster::upgrade)),
     ];
     const DEEP_STATES: &[&str] = &["identity inherited", "identity learned", "second restore refused"];
-    const MUTANTS: &[Mutant] = &[Mutant::HistoriesMixed, Mutant::OriginIgnored, Mutant::SealIgnored];
+    const MUTANTS: &[Mutation] = &[Mutation::HistoriesMixed, Mutation::OriginIgnored, Mutation::SealIgnored];
 
     fn new(random: &mut Random) -> Histories {
         let has_old_releases = random.permille(400);

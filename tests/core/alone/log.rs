@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::bit_flip::Corrector;
 use lockstep_core::wal::{Error, Metadata, Options, Recovered, SnapshotMark, Spare, Wal, salvage};
 use lockstep_proto::raftpb::{Entry, HardState};
@@ -82,14 +82,14 @@ impl Component for Log {
         "entries salvaged after damage",
         "bit corrected",
     ];
-    const MUTANTS: &[Mutant] = &[
-        Mutant::SegmentNameNotSynced,
-        Mutant::CorruptRecordAccepted,
-        Mutant::ConflictingSuffixKept,
-        Mutant::FsyncErrorIgnored,
-        Mutant::DiskFullIgnored,
-        Mutant::CorruptionCutOff,
-        Mutant::TornTailRefused,
+    const MUTANTS: &[Mutation] = &[
+        Mutation::SegmentNameNotSynced,
+        Mutation::CorruptRecordAccepted,
+        Mutation::ConflictingSuffixKept,
+        Mutation::FsyncErrorIgnored,
+        Mutation::DiskFullIgnored,
+        Mutation::CorruptionCutOff,
+        Mutation::TornTailRefused,
     ];
 
     fn new(random: &mut Random) -> Log {

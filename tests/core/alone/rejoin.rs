@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::member::boot::WAL_DIR;
 use lockstep_core::member::life_cycle::evidence::Force;
 use lockstep_core::member::life_cycle::{self, Start};
@@ -101,12 +101,12 @@ impl Component for Rejoin {
         "bootstrap",
         "gives up",
     ];
-    const MUTANTS: &[Mutant] = &[
-        Mutant::SilenceFounds,
-        Mutant::WipedMemberKeepsId,
-        Mutant::RemovedMemberRejoins,
-        Mutant::TwinReplacesMember,
-        Mutant::SponsorWithoutQuorum,
+    const MUTANTS: &[Mutation] = &[
+        Mutation::SilenceFounds,
+        Mutation::WipedMemberKeepsId,
+        Mutation::RemovedMemberRejoins,
+        Mutation::TwinReplacesMember,
+        Mutation::SponsorWithoutQuorum,
     ];
 
     fn new(random: &mut Random) -> Rejoin {

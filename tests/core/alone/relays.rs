@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::member::relay::{Content, Effect, Envelope, Relay, Throttle};
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::raftpb::{Message, MessageType};
@@ -62,7 +62,7 @@ impl Component for Relays {
         "direct link used again",
         "survey judged",
     ];
-    const MUTANTS: &[Mutant] = &[Mutant::DetourNeverTried, Mutant::DetourKept];
+    const MUTANTS: &[Mutation] = &[Mutation::DetourNeverTried, Mutation::DetourKept];
 
     fn new(random: &mut Random) -> Relays {
         let ids = Vec::from_iter(1..=*random.pick(&[3, 3, 4, 5]));

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::repair::Flags;
 use lockstep_core::member::repair::helper::Helper;
@@ -82,7 +82,7 @@ impl Component for Mending {
     ];
     const DEEP_STATES: &[&str] =
         &["rows fetched", "rewritten", "rewrite waits", "pause ended by a peer", "longest pause", "restarts", "stays"];
-    const MUTANTS: &[Mutant] = &[Mutant::MendedRowsNotWritten];
+    const MUTANTS: &[Mutation] = &[Mutation::MendedRowsNotWritten];
 
     fn new(random: &mut Random) -> Mending {
         let (voters, learners, can_restart) = (random.between(2, 5), random.below(2), random.permille(900));

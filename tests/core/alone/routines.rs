@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::compactor::Compactor;
 use lockstep_core::member::jobs::corruption::{Hashed, alarm};
@@ -63,7 +63,7 @@ impl Component for Routines {
         ("elect", 1, |all, random| all.facts.leads = all.own != REPLICA && random.permille(700)),
     ];
     const DEEP_STATES: &[&str] = &["space alarm disarmed", "corruption reported", "replica stopped", "request failed"];
-    const MUTANTS: &[Mutant] = &[Mutant::DisarmedWithoutSpace];
+    const MUTANTS: &[Mutation] = &[Mutation::DisarmedWithoutSpace];
 
     fn new(random: &mut Random) -> Routines {
         let (own, hashes) = (*random.pick(&[1, 1, REPLICA]), CompactionHashes::default());

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::{marks, tunable};
 use lockstep_sim::random::{Purpose, Random};
 use lockstep_testing::skip::lacks_deliberate_bugs;
@@ -31,7 +31,7 @@ pub trait Component: Sized + 'static {
     const OPERATIONS: &[Operation<Self>];
     /// Marks of the core, and arguments of [`reached`].
     const DEEP_STATES: &[&str];
-    const MUTANTS: &[Mutant] = &[];
+    const MUTANTS: &[Mutation] = &[];
 
     fn new(random: &mut Random) -> Self;
     fn finish(&mut self, random: &mut Random);
@@ -88,10 +88,10 @@ pub fn finds_its_mutants<C: Component>() {
     if lacks_deliberate_bugs() {
         return;
     }
-    let survives = |mutant: &&Mutant| {
-        Mutant::set(Some(**mutant));
+    let survives = |mutant: &&Mutation| {
+        Mutation::set(Some(**mutant));
         let found = (0..2 * C::FIXED_SEEDS).find_map(|seed| Some((seed, failure::<C>(seed, &draw::<C>(seed))?)));
-        Mutant::set(None);
+        Mutation::set(None);
         println!("{}: {found:?}", mutant.name());
         found.is_none_or(|(seed, _)| failure::<C>(seed, &draw::<C>(seed)).is_some())
     };

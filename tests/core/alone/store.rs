@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::bit_flip::Corrector;
 use lockstep_core::mvcc::read::{Error, Write};
 use lockstep_core::mvcc::transfer::{self, Failure, Receiver};
@@ -85,18 +85,18 @@ impl Component for Store {
         "head salvaged",
         "hole salvaged",
     ];
-    const MUTANTS: &[Mutant] = &[
-        Mutant::ValuesNotFlushed,
-        Mutant::DefragmentedIndexStale,
-        Mutant::RevisionOfRowsAlone,
-        Mutant::TombstoneCompacted,
-        Mutant::LoneTombstoneCompacted,
-        Mutant::CorruptPageAccepted,
-        Mutant::CompactionNotResumed,
-        Mutant::AppliedAgainAfterRestart,
-        Mutant::ReceivedNameNotSynced,
-        Mutant::ConsistentIndexApart,
-        Mutant::MendedRowsNotWritten,
+    const MUTANTS: &[Mutation] = &[
+        Mutation::ValuesNotFlushed,
+        Mutation::DefragmentedIndexStale,
+        Mutation::RevisionOfRowsAlone,
+        Mutation::TombstoneCompacted,
+        Mutation::LoneTombstoneCompacted,
+        Mutation::CorruptPageAccepted,
+        Mutation::CompactionNotResumed,
+        Mutation::AppliedAgainAfterRestart,
+        Mutation::ReceivedNameNotSynced,
+        Mutation::ConsistentIndexApart,
+        Mutation::MendedRowsNotWritten,
     ];
 
     fn new(random: &mut Random) -> Store {

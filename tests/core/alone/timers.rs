@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::member::apply::Input;
 use lockstep_core::member::archive::service::Service;
 use lockstep_core::member::archive::{Checks, Settings};
@@ -49,7 +49,7 @@ impl Component for Timers {
         }),
     ];
     const DEEP_STATES: &[&str] = &["batch due", "streams ended"];
-    const MUTANTS: &[Mutant] = &[Mutant::CommitTimerRestarts, Mutant::LeaderlessWatchStays];
+    const MUTANTS: &[Mutation] = &[Mutation::CommitTimerRestarts, Mutation::LeaderlessWatchStays];
 
     fn new(_: &mut Random) -> Timers {
         let (disk, config) = (Arc::new(MemDisk::new()), Setup::default().boot_config(1));

@@ -265,7 +265,7 @@ impl Run {
         self.timeline.verdict = Some(verdict);
         let knobs = Knobs::plain(self.timeline.members, self.timeline.end_us / MS);
         let head = vec!["A run that no world made.".to_owned(), "It shows what a picture shows.".to_owned()];
-        let (mutation, expect) = (None, Expect::Pass);
+        let expect = Expect::Pass;
         Report {
             seed: None,
             knobs: knobs.clone(),
@@ -284,15 +284,7 @@ impl Run {
             trace_tail: String::new(),
             trace: None,
             timeline: Some(self.timeline),
-            scenario: Scenario {
-                head,
-                knobs,
-                mutation,
-                expect,
-                trace: None,
-                events: Vec::new(),
-                exceptions: Vec::new(),
-            },
+            scenario: Scenario { head, knobs, expect, trace: None, events: Vec::new(), exceptions: Vec::new() },
         }
     }
 }

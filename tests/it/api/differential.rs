@@ -14,8 +14,8 @@ use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use lockstep::member::error::EtcdError;
 use lockstep::proto::etcdserverpb::*;
+use lockstep_core::member::error::EtcdError;
 
 use crate::util::cluster::Kind;
 use crate::util::differences::reconcile;

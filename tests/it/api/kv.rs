@@ -2,14 +2,14 @@
 //! only the newest release has, requests that are too large, and the rule that a refused request changes nothing.
 
 use bytes::Bytes;
-use lockstep::member::apply::kv::KvError;
-use lockstep::member::check;
-use lockstep::member::error::{Code, EtcdError};
-use lockstep::mvcc::read::Read;
 use lockstep::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep::proto::etcdserverpb::request_op::Request as Op;
 use lockstep::proto::etcdserverpb::response_op::Response as OpResponse;
 use lockstep::proto::etcdserverpb::*;
+use lockstep_core::member::apply::kv::KvError;
+use lockstep_core::member::check;
+use lockstep_core::member::error::{Code, EtcdError};
+use lockstep_core::mvcc::read::Read;
 use prost::Message;
 
 use crate::util::cluster::{Cluster, Kind};

@@ -3,12 +3,14 @@
 
 use std::time::{Duration, Instant as StdInstant};
 
-use lockstep::member::error::EtcdError;
-use lockstep::member::lease::{Change, Effect, Keeper, MAX_TTL_S, Renewal, Settings, Table, TimeToLive, min_ttl_s};
-use lockstep::member::raft::Role;
-use lockstep::ports::clock::Instant;
 use lockstep::proto::etcdserverpb::*;
 use lockstep::proto::mvccpb::KeyValue;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::lease::{
+    Change, Effect, Keeper, MAX_TTL_S, Renewal, Settings, Table, TimeToLive, min_ttl_s,
+};
+use lockstep_core::member::raft::Role;
+use lockstep_core::ports::clock::Instant;
 
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep::mvcc::read::{RangeOptions, Read, Write};
-use lockstep::mvcc::{Backend, CompactProgress, Options, Store};
-use lockstep::ports::disk::Disk;
 use lockstep::proto::etcdserverpb::request_op::Request;
 use lockstep::proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, HashKvRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use lockstep_core::mvcc::read::{RangeOptions, Read, Write};
+use lockstep_core::mvcc::{Backend, CompactProgress, Options, Store};
+use lockstep_core::ports::disk::Disk;
 
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};

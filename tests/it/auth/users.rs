@@ -19,10 +19,10 @@ mod withdrawal;
 
 use std::fmt::Debug;
 
-use lockstep::base64;
 use lockstep::proto::authpb::{Permission, UserAddOptions, permission};
 use lockstep::proto::etcdserverpb::request_op::Request as Op;
 use lockstep::proto::etcdserverpb::*;
+use lockstep_core::base64;
 use tonic::Status;
 
 use crate::util::client::Client;

@@ -7,10 +7,10 @@ pub mod network;
 use std::path::Path;
 use std::time::Duration;
 
-use lockstep::net::srv::message::{Query, is_truncated};
-use lockstep::net::srv::resolv_conf::ResolvConf;
-use lockstep::net::srv::{Record, is_domain_name};
 use lockstep::proto::etcdserverpb::RangeRequest;
+use lockstep_host::net::srv::message::{Query, is_truncated};
+use lockstep_host::net::srv::resolv_conf::ResolvConf;
+use lockstep_host::net::srv::{Record, is_domain_name};
 use lockstep_server::config;
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use lockstep::net::dialer::Dialer;
 use lockstep::proto::raftpb::{Entry, Message, MessageType};
+use lockstep_host::net::dialer::Dialer;
 use lockstep_server::peer::{
     Chunks, Config, Handler, Listener, PeerUrl, RemoteMember, Taking, Timeouts, Transport, get_cluster_from_peers,
     get_version,

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use lockstep::net::dialer::Dialer;
 use lockstep::proto::etcdserverpb::InternalRaftRequest;
 use lockstep::proto::raftpb::{Entry, Message, MessageType};
+use lockstep_host::net::dialer::Dialer;
 use lockstep_server::peer::{
     Chunks, Config, Handler, Taking, Timeouts, Transport, get_cluster_from_peers, get_version,
 };

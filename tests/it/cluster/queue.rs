@@ -4,7 +4,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use lockstep::os::queue::{Closed, queue};
+use lockstep_host::os::queue::{Closed, queue};
 
 #[test]
 fn the_messages_of_each_sender_arrive_in_order_and_then_the_end() {

@@ -4,10 +4,10 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use lockstep::member::raft::Lag;
 use lockstep::proto::etcdserverpb::{
     LeaseGrantRequest, PutRequest, RangeRequest, StatusRequest, StatusResponse, WatchCreateRequest,
 };
+use lockstep_core::member::raft::Lag;
 use serde_json::Value;
 
 use crate::util::client::Client;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
 
-use lockstep::member::membership::ids::{cluster_id, member_id};
+use lockstep_core::member::membership::ids::{cluster_id, member_id};
 use lockstep_server::auth::tokens::Settings;
 use lockstep_server::config::{self, Config, Note, Stop};
 use lockstep_server::telemetry::log::{LogFormat, LogLevel, LogOutput};

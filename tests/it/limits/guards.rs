@@ -4,7 +4,6 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::Instant;
 
-use lockstep::base64;
 use lockstep::proto::authpb::permission;
 use lockstep::proto::etcdserverpb::compare::CompareTarget;
 use lockstep::proto::etcdserverpb::request_op::Request as Op;
@@ -12,6 +11,7 @@ use lockstep::proto::etcdserverpb::*;
 use lockstep::proto::locksteppb::SizesRequest;
 use lockstep::proto::v3electionpb::{LeaderKey, LeaderRequest, ResignRequest};
 use lockstep::proto::v3lockpb::UnlockRequest;
+use lockstep_core::base64;
 use prost::Message;
 
 use crate::auth::users::{allow, with_alice};

@@ -15,15 +15,15 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
-use lockstep::member::auth::Auth;
-use lockstep::member::boot::STORE_PATH;
-use lockstep::mvcc::{Options, Store};
-use lockstep::offline::directory::Unfinished;
-use lockstep::os::disk::{DirLock, RealDisk};
 use lockstep::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, Member, MemberAddRequest, MemberListRequest, MemberRemoveRequest,
     StatusRequest,
 };
+use lockstep_core::member::auth::Auth;
+use lockstep_core::member::boot::STORE_PATH;
+use lockstep_core::mvcc::{Options, Store};
+use lockstep_ctl::offline::directory::Unfinished;
+use lockstep_host::os::disk::{DirLock, RealDisk};
 
 use crate::cluster::membership::settle;
 use crate::migration::mixed::with_users;

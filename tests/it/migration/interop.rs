@@ -14,9 +14,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
-use lockstep::interop::ReadAt;
-use lockstep::interop::bbolt::{Db, Error, Layout, PAGE_BYTES, Plan, Writer};
-use lockstep::interop::snapshot::{self, Sealed};
+use lockstep_core::interop::ReadAt;
+use lockstep_core::interop::bbolt::{Db, Error, Layout, PAGE_BYTES, Plan, Writer};
+use lockstep_core::interop::snapshot::{self, Sealed};
 
 type Row = (Bytes, Bytes);
 /// Buckets with their rows. The buckets are ordered by name, and the rows by key.

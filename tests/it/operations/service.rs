@@ -13,17 +13,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockstep::member::boot::STORE_PATH;
-use lockstep::mvcc::read::Write;
-use lockstep::mvcc::{Options, Store};
-use lockstep::net::dialer::{Address, Dialer};
-use lockstep::net::tls::Protocol;
-use lockstep::os::disk::RealDisk;
 use lockstep::proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep::proto::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest, RangeRequest,
     StatusRequest,
 };
+use lockstep_core::member::boot::STORE_PATH;
+use lockstep_core::mvcc::read::Write;
+use lockstep_core::mvcc::{Options, Store};
+use lockstep_host::net::dialer::{Address, Dialer};
+use lockstep_host::net::tls::Protocol;
+use lockstep_host::os::disk::RealDisk;
 use lockstep_proto::health::health_check_response::ServingStatus;
 use lockstep_proto::health::health_client::HealthClient;
 use lockstep_proto::health::{HealthCheckRequest, HealthCheckResponse};

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use lockstep::net::dialer::{Address, Dialer};
-use lockstep::net::tls::{Client, ClientSettings};
+use lockstep_host::net::dialer::{Address, Dialer};
+use lockstep_host::net::tls::{Client, ClientSettings};
 use serde_json::Value;
 
 use crate::util::certificates::Authority;
@@ -347,6 +347,6 @@ fn both_sides_can_use_tls() {
     };
     assert_eq!(ask(files.clone()).expect("an answer").0, 200);
     // The proxy wants a certificate, too.
-    let without = lockstep::net::tls::Settings { cert_file: String::new(), key_file: String::new(), ..files };
+    let without = lockstep_host::net::tls::Settings { cert_file: String::new(), key_file: String::new(), ..files };
     assert!(ask(without).is_err_and(|error| error.contains("certificate")));
 }

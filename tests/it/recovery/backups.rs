@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
 
-use lockstep::interop::backup::{Backup, expired};
 use lockstep::proto::etcdserverpb::{AuthenticateRequest, HashKvRequest, PutRequest};
+use lockstep_core::interop::backup::{Backup, expired};
 use serde_json::Value;
 
 use crate::auth::users::with_alice;

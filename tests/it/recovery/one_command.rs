@@ -2,7 +2,8 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use lockstep::proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, alarm_request::AlarmAction};
+use lockstep::proto::etcdserverpb::alarm_request::AlarmAction;
+use lockstep::proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest};
 
 use crate::util::cluster::{Cluster, Member, STEADY};
 use crate::util::ctl::Ctl;

@@ -11,8 +11,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use lockstep::member::boot::{STORE_PATH, WAL_DIR};
 use lockstep::proto::etcdserverpb::*;
+use lockstep_core::member::boot::{STORE_PATH, WAL_DIR};
 
 use crate::auth::users::with_alice;
 use crate::util::cluster::{Cluster, Kind, Member as Process};

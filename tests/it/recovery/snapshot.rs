@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use lockstep::interop::etcd;
-use lockstep::offline::file::Snapshot;
 use lockstep::proto::etcdserverpb::request_op::Request;
 use lockstep::proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, HashKvRequest, LeaseGrantRequest, LeaseLeasesRequest,
     LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use lockstep::proto::mvccpb::KeyValue;
+use lockstep_core::interop::etcd;
+use lockstep_ctl::offline::file::Snapshot;
 use sha2::{Digest, Sha256};
 
 use crate::util::client::Client;

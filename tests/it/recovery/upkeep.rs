@@ -7,8 +7,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::time::Duration;
 
-use lockstep::member::boot::{STORE_PATH, WAL_DIR};
 use lockstep::proto::etcdserverpb::{DefragmentRequest, MemberRemoveRequest, MoveLeaderRequest};
+use lockstep_core::member::boot::{STORE_PATH, WAL_DIR};
 use serde_json::Value;
 
 use super::repair::copy_dir;

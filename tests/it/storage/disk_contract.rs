@@ -6,9 +6,9 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
-use lockstep::os::background::Background;
-use lockstep::os::disk::{DirLock, RealDisk};
-use lockstep::ports::disk::{Disk, DiskFile, Open};
+use lockstep_core::ports::disk::{Disk, DiskFile, Open};
+use lockstep_host::os::background::Background;
+use lockstep_host::os::disk::{DirLock, RealDisk};
 use lockstep_sim::disk::{FailedSync, Loss, MemDisk, chance};
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;

@@ -11,8 +11,6 @@ mod full_disk;
 mod large_requests;
 mod slow_disk;
 
-use lockstep::member::boot::WAL_DIR;
-use lockstep::os::disk::RealDisk;
 use lockstep::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep::proto::etcdserverpb::kv_client::KvClient;
 use lockstep::proto::etcdserverpb::lease_client::LeaseClient;
@@ -23,7 +21,9 @@ use lockstep::proto::etcdserverpb::{
 };
 use lockstep::proto::v3lockpb::lock_client::LockClient;
 use lockstep::proto::v3lockpb::{LockRequest, UnlockRequest};
-use lockstep::wal::Wal;
+use lockstep_core::member::boot::WAL_DIR;
+use lockstep_core::wal::Wal;
+use lockstep_host::os::disk::RealDisk;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 use std::collections::BTreeMap;

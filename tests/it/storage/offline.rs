@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::Arc;
 
-use lockstep::os::disk::RealDisk;
 use lockstep::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep::proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, HashKvRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
     RequestOp, TxnRequest, request_op,
 };
 use lockstep::proto::raftpb::Entry;
-use lockstep::wal;
+use lockstep_core::wal;
+use lockstep_host::os::disk::RealDisk;
 use sha2::{Digest, Sha256};
 
 use crate::recovery::snapshot::{State, fill};

@@ -3,9 +3,9 @@
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use lockstep::member::boot::{SNAP_DIR, STORE_PATH};
 use lockstep::proto::etcdserverpb::request_op::Request;
 use lockstep::proto::etcdserverpb::*;
+use lockstep_core::member::boot::{SNAP_DIR, STORE_PATH};
 use tonic::Code;
 
 use crate::auth::users::with_alice;

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep::member::boot::STORE_PATH;
-use lockstep::mvcc::read::{RangeOptions, Read, Write};
-use lockstep::mvcc::{Backend, Batch, Options, Store};
-use lockstep::os::disk::RealDisk;
-use lockstep::ports::disk::Disk;
 use lockstep::proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep::proto::etcdserverpb::request_op::Request as Op;
 use lockstep::proto::etcdserverpb::*;
+use lockstep_core::member::boot::STORE_PATH;
+use lockstep_core::mvcc::read::{RangeOptions, Read, Write};
+use lockstep_core::mvcc::{Backend, Batch, Options, Store};
+use lockstep_core::ports::disk::Disk;
+use lockstep_host::os::disk::RealDisk;
 use tonic::Status;
 
 use crate::util::client::Client;
@@ -55,8 +55,8 @@ impl Run {
         }
         self.index += 1;
         self.store.write().delete_range(format!("key{}", round % 23).as_bytes(), b"");
-        self.store.bucket_put(lockstep::mvcc::Bucket::Lease, &(round % 9).to_be_bytes(), &round.to_be_bytes());
-        self.store.bucket_delete(lockstep::mvcc::Bucket::Lease, &((round + 3) % 9).to_be_bytes());
+        self.store.bucket_put(lockstep_core::mvcc::Bucket::Lease, &(round % 9).to_be_bytes(), &round.to_be_bytes());
+        self.store.bucket_delete(lockstep_core::mvcc::Bucket::Lease, &((round + 3) % 9).to_be_bytes());
         self.store.set_consistent_index(self.index, 1);
         self.store.publish(self.index);
         if round % 4 == 3 {

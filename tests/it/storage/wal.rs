@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use lockstep::os::disk::RealDisk;
-use lockstep::ports::disk::Disk;
 use lockstep::proto::raftpb::{Entry, HardState};
-use lockstep::wal::{Metadata, Options, Wal};
+use lockstep_core::ports::disk::Disk;
+use lockstep_core::wal::{Metadata, Options, Wal};
+use lockstep_host::os::disk::RealDisk;
 
 const DIR: &str = "member/wal";
 const META: Metadata = Metadata { member_id: 1, cluster_id: 2 };

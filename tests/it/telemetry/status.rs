@@ -7,9 +7,9 @@ use std::net::TcpStream;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::process::Stdio;
 
-use lockstep::base64;
 use lockstep::proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep::proto::etcdserverpb::*;
+use lockstep_core::base64;
 use serde_json::Value;
 
 use crate::auth::users::with_alice;

@@ -15,8 +15,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockstep::net::stream::Stream;
-use lockstep::net::tls::{
+use lockstep_host::net::stream::Stream;
+use lockstep_host::net::tls::{
     Certificate, Client, ClientSettings, Protocol, Reload, Server, ServerSettings, Settings, TlsStream,
 };
 use proptest::prelude::*;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockstep::client::{Client, Retry};
-use lockstep::net::dialer::{Address, Dialer};
-use lockstep::net::tls;
 use lockstep::proto::etcdserverpb::cluster_client::ClusterClient;
 use lockstep::proto::etcdserverpb::{Member as Listed, MemberListRequest, MemberUpdateRequest, RangeRequest};
+use lockstep_host::client::{Client, Retry};
+use lockstep_host::net::dialer::{Address, Dialer};
+use lockstep_host::net::tls;
 use parking_lot::Mutex;
 
 use crate::util::certificates::Authority;
@@ -65,7 +65,7 @@ fn with_both(url: &str) -> String {
 }
 
 fn members(load: &Load, client: &Client) -> Vec<Listed> {
-    let send = async |channel: lockstep::client::Channel, request| {
+    let send = async |channel: lockstep_host::client::Channel, request| {
         ClusterClient::new(channel.service).member_list(request).await
     };
     let request = MemberListRequest { linearizable: true };
@@ -109,7 +109,7 @@ fn a_running_cluster_moves_from_http_to_https() {
         let peer_url = secure(&member.peer_url());
         let listed = members(&load, &secure_client).into_iter().find(|listed| listed.name == member.name);
         let request = MemberUpdateRequest { id: listed.expect("a member").id, peer_ur_ls: vec![peer_url.clone()] };
-        let send = async |channel: lockstep::client::Channel, request| {
+        let send = async |channel: lockstep_host::client::Channel, request| {
             ClusterClient::new(channel.service).member_update(request).await
         };
         let update = secure_client.call(secure_client.deadline(), Retry::Yes, request, send);

@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use lockstep::net::tls::Details;
-use lockstep::offline::pki::authority::{self, Choice};
-use lockstep::offline::pki::issue::{Kind, Request, issue};
-use lockstep::offline::pki::revoke::revoke;
+use lockstep_ctl::offline::pki::authority::{self, Choice};
+use lockstep_ctl::offline::pki::issue::{Kind, Request, issue};
+use lockstep_ctl::offline::pki::revoke::revoke;
+use lockstep_host::net::tls::Details;
 use proptest::prelude::*;
 use rcgen::{CertificateParams, DnType, KeyPair, date_time_ymd};
 use serde_json::Value;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockstep::net::dialer::{Address, Dialer};
-use lockstep::net::tls::{Client, ClientSettings, Protocol, Reload, Settings};
+use lockstep_host::net::dialer::{Address, Dialer};
+use lockstep_host::net::tls::{Client, ClientSettings, Protocol, Reload, Settings};
 use rcgen::date_time_ymd;
 
 use crate::util::STEADY_WITHOUT_FSYNC;

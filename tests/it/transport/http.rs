@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
-use lockstep::calendar::http_date;
-use lockstep::member::raft::Lag;
+use lockstep_core::calendar::http_date;
+use lockstep_core::member::raft::Lag;
 use lockstep_server::connection::listen::{self, Listener, ServeOptions, SocketOptions};
 use lockstep_server::http::{self, AlarmType, Answer, Health};
 use lockstep_server::pool::workers::Workers;
@@ -114,7 +114,7 @@ fn serve_with(member: Fake, request_limit: Duration) -> Served {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (stop, stopped) = watch::channel(false);
     let _inside = runtime.enter();
-    let url = lockstep::net::url::Url::parse("http://127.0.0.1:0").unwrap();
+    let url = lockstep_host::net::url::Url::parse("http://127.0.0.1:0").unwrap();
     let listener = Listener::bind(&url, SocketOptions::default()).unwrap();
     let address = listener.address().to_string();
     let app = http::router(Arc::new(member), request_limit).fallback(http::fallback);

@@ -454,7 +454,7 @@ fn literal(first: u8, bits: u8, index: usize, value: &[u8]) -> Vec<u8> {
 fn a_server_accepts_every_authority() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let _inside = runtime.enter();
-    let url = lockstep::net::url::Url::parse("http://127.0.0.1:0").unwrap();
+    let url = lockstep_host::net::url::Url::parse("http://127.0.0.1:0").unwrap();
     let listener = Listener::bind(&url, SocketOptions::default()).unwrap();
     let address = listener.address().to_string();
     let options = ServeOptions {

@@ -6,14 +6,14 @@
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
-use lockstep::net::acceptor::Acceptor;
-use lockstep::net::dialer::{Address, Dialer};
-use lockstep::net::stream::Stream;
-use lockstep::net::tls::Protocol;
 use lockstep::proto::etcdserverpb::lease_client::LeaseClient;
 use lockstep::proto::etcdserverpb::watch_client::WatchClient;
 use lockstep::proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep::proto::etcdserverpb::*;
+use lockstep_host::net::acceptor::Acceptor;
+use lockstep_host::net::dialer::{Address, Dialer};
+use lockstep_host::net::stream::Stream;
+use lockstep_host::net::tls::Protocol;
 use prost::Message;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;

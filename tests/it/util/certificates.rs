@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use lockstep::net::tls::Settings;
+use lockstep_host::net::tls::Settings;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationList, CertificateRevocationListParams, CertifiedIssuer,
     DistinguishedName, DnType, IsCa, KeyIdMethod, KeyPair, PKCS_ECDSA_P256_SHA256, RevokedCertParams, date_time_ymd,

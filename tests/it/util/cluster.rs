@@ -8,8 +8,8 @@ use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use bytes::Bytes;
-use lockstep::net::tls::Settings;
 use lockstep::proto::etcdserverpb::{PutRequest, StatusRequest, StatusResponse};
+use lockstep_host::net::tls::Settings;
 
 use super::client::Client;
 use super::http::http_get;

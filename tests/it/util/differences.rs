@@ -5,12 +5,12 @@
 //! afterwards, the test fails. `docs/reference/compatibility.md` lists the same differences for users.
 
 use bytes::Bytes;
-use lockstep::member::error::EtcdError;
 use lockstep::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use lockstep::proto::etcdserverpb::request_op::Request as Op;
 use lockstep::proto::etcdserverpb::response_op::Response as OpResponse;
 use lockstep::proto::etcdserverpb::{HashKvRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse};
 use lockstep::proto::mvccpb::KeyValue;
+use lockstep_core::member::error::EtcdError;
 
 use super::target::{Release, Reply, Request, Response, refused};
 
@@ -175,7 +175,7 @@ fn ties(request: &RangeRequest, older: &mut RangeResponse, newer: &mut RangeResp
     // keys.
     let cut = older.more
         && (request.sort_order != SortOrder::None as i32
-            || lockstep::member::apply::range::has_revision_filter(request));
+            || lockstep_core::member::apply::range::has_revision_filter(request));
     for response in [older, newer] {
         let groups = response.kvs.chunk_by_mut(|a, b| values_hidden || sort_key(a) == sort_key(b));
         let mut last = None;

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use lockstep::base64;
+use lockstep_core::base64;
 
 use super::wait::PATIENCE;
 

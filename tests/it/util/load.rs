@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockstep::client::channel::Dialing;
-use lockstep::client::credentials::Identity;
-use lockstep::client::{Client, Log, Settings};
-use lockstep::net::dialer::Dialer;
-use lockstep::net::tls;
 use lockstep::proto::etcdserverpb::watch_client::WatchClient;
 use lockstep::proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep::proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest};
+use lockstep_host::client::channel::Dialing;
+use lockstep_host::client::credentials::Identity;
+use lockstep_host::client::{Client, Log, Settings};
+use lockstep_host::net::dialer::Dialer;
+use lockstep_host::net::tls;
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use lockstep::member::error::EtcdError;
-use lockstep::mvcc::read::{Error, RangeOptions, RangeResult, Read, Revision, Write};
 use lockstep::proto::mvccpb::KeyValue;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::mvcc::read::{Error, RangeOptions, RangeResult, Read, Revision, Write};
 use prost::Message;
 
 /// The store. `keys` has the changes of each key, oldest first; `None` is a deletion.

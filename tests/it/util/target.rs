@@ -1,13 +1,13 @@
 //! The trait [`Target`]: anything that answers KV requests. Its implementations are a server process ([`Process`])
 //! and the product's KV code on an in-memory model ([`InProcess`]).
 
-use lockstep::member::apply::kv::{self, KvError};
-use lockstep::member::apply::{range, txn};
-use lockstep::member::check;
-use lockstep::member::error::EtcdError;
-use lockstep::mvcc::read::{self, Read, Write};
 use lockstep::proto::etcdserverpb::response_op::Response as OpResponse;
 use lockstep::proto::etcdserverpb::*;
+use lockstep_core::member::apply::kv::{self, KvError};
+use lockstep_core::member::apply::{range, txn};
+use lockstep_core::member::check;
+use lockstep_core::member::error::EtcdError;
+use lockstep_core::mvcc::read::{self, Read, Write};
 use tonic::Status;
 
 use super::client::Client;

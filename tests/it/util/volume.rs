@@ -11,7 +11,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use lockstep::os::disk::free_bytes;
+use lockstep_host::os::disk::free_bytes;
 
 use super::cluster::Member;
 use super::skip::skip;

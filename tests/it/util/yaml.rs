@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use lockstep::os::yaml::{self, Node};
+use lockstep_host::text::yaml::{self, Node};
 use serde_json::{Map, Value};
 
 /// Reads a file of this repository with one or more YAML documents. All scalars become strings.

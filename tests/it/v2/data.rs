@@ -11,11 +11,11 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use lockstep::member::boot::STORE_PATH;
-use lockstep::member::v2::{Content, State as Tree};
-use lockstep::mvcc::{Bucket, Options, Store};
-use lockstep::os::disk::RealDisk;
 use lockstep::proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, RangeRequest};
+use lockstep_core::member::boot::STORE_PATH;
+use lockstep_core::member::v2::{Content, State as Tree};
+use lockstep_core::mvcc::{Bucket, Options, Store};
+use lockstep_host::os::disk::RealDisk;
 use prost::encoding::{decode_varint, encode_varint};
 
 use crate::cluster::membership::settle;

@@ -1,7 +1,7 @@
 //! Fields of requests are read as by Go.
 
-use lockstep::golang::unescape_url as unescape;
-use lockstep::golang::v2::time;
+use lockstep_host::golang::unescape_url as unescape;
+use lockstep_host::golang::v2::time;
 use lockstep_server::v2::form::{Form, is_form};
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -70,6 +70,7 @@ use self::leases::Leases;
 use self::queues::Queues;
 use self::requests::Requests;
 use super::{Checker, Objection, Seen};
+use crate::facts::Fact;
 use crate::knobs::Knobs;
 
 /// The number of messages, each with an fsync, that a request or an election may need one after the other.
@@ -203,10 +204,9 @@ impl Checker for Availability {
     }
 
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
+        if let Seen::Within { fact: Fact::RemovalProposed(member), .. } = seen {
+            self.leadership.removals.insert(*member);
+        }
         self.check(now_us, seen).map_err(|it| Objection { story: format!("{}{}", it.story, self.cluster), ..it })
-    }
-
-    fn removal_proposed(&mut self, member: u64) {
-        self.leadership.removals.insert(member);
     }
 }

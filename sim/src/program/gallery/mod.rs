@@ -15,7 +15,7 @@ mod page;
 
 use std::path::PathBuf;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::mutation::COMPILED_IN;
 
 pub use self::page::{Page, Section, row};
@@ -80,7 +80,7 @@ impl Section {
                 rows.extend(self.row_of(mutant).cloned());
                 continue;
             }
-            let runs: Vec<Row> = sources.iter().map(|source| source.clone().with_mutant(mutant).play()).collect();
+            let runs: Vec<Row> = sources.iter().map(|source| source.clone().with_mutation(mutant).play()).collect();
             if runs.iter().all(|run| run.verdict.signature().is_none()) {
                 doubt = Some(format!("does not fail with {}", mutant.name()));
             }
@@ -92,8 +92,8 @@ impl Section {
 
     fn check(&self) -> Result<Option<String>, String> {
         let sources = self.sources()?;
-        let is_shown = |mutant: Mutant, source: &Source| {
-            let failure = source.clone().with_mutant(mutant).play().verdict.signature();
+        let is_shown = |mutant: Mutation, source: &Source| {
+            let failure = source.clone().with_mutation(mutant).play().verdict.signature();
             self.row_of(mutant).zip(failure).is_some_and(|(row, failure)| row.contains(&failure))
                 && source.clone().play().verdict == Verdict::Ok
         };
@@ -101,12 +101,12 @@ impl Section {
         Ok(hidden.map(|mutant| format!("no run fails with {} as the page says, and passes without", mutant.name())))
     }
 
-    fn mutants(&self) -> Result<Vec<Mutant>, String> {
+    fn mutants(&self) -> Result<Vec<Mutation>, String> {
         let mutants = self.labelled("Mutant").into_iter().map(parse_mutation).collect::<Result<_, _>>();
         mutants.map_err(|error| format!("{}: {error}", self.file.display()))
     }
 
-    fn row_of(&self, mutant: Mutant) -> Option<&String> {
+    fn row_of(&self, mutant: Mutation) -> Option<&String> {
         self.simulated.iter().find(|row| row.contains(&label(mutant)))
     }
 
@@ -122,7 +122,7 @@ impl Section {
     }
 }
 
-fn label(mutant: Mutant) -> String {
+fn label(mutant: Mutation) -> String {
     format!("simulator with `{}`", mutant.name())
 }
 

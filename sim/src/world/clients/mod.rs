@@ -78,7 +78,7 @@ impl Clients {
         let calls = [(&api, api.weight), (&workload::api_server::KIND, knobs.api_server)];
         let kinds = kinds.chain(own).map(|kind| (kind, kind.weight)).chain(calls);
         Clients {
-            go: knobs.go_clients(),
+            go: knobs.go_clients.clone(),
             works: kinds.map(|(kind, weight)| (kind.name, weight, (kind.make)(knobs.clients))).collect(),
             random: seed.map(|seed| Random::new(seed, Purpose::Workload)),
             ..Clients::default()

@@ -116,7 +116,7 @@ pub(in crate::world) fn draw(seed: u64, knobs: &mut Knobs) -> Vec<Event> {
         steps.extend(plot::steps(&plot::draw(&stray, random)));
     }
     steps.sort_by_key(|(at_us, _)| *at_us);
-    knobs.set_episode(None);
+    knobs.episode = None;
     knobs.replay_seed = random.between(1, 1_000_000);
     knobs.safety_ms = steps.last().map_or(0, |(at_us, _)| at_us / 1_000) + 100;
     (knobs.core_ms, knobs.rest_ms) = (0, QUIET_TIMEOUTS * knobs.election_ms);

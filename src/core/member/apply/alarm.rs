@@ -100,7 +100,6 @@ impl Alarms {
 }
 
 /// The error that these alarms give for a new request. It takes precedence over a lack of permissions.
-#[doc(hidden)]
 pub fn refusal(raised: &[AlarmMember], command: Command<'_>) -> Option<EtcdError> {
     refusal_by(|kind| raised.iter().any(|alarm| alarm.alarm == kind as i32), command)
 }

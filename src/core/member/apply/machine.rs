@@ -210,7 +210,6 @@ impl Applier {
     }
 
     /// Until a member announces itself, applies entries as the etcds do that let nested puts pass `NOSPACE`.
-    #[doc(hidden)]
     pub fn follow_older_etcds(&mut self) {
         Arc::make_mut(&mut self.membership).assumed_rules = Rules::Former;
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Confirmed, ConsensusMessage, Job, Notice, Output, Received, Snapshots, ToApply, ToLog, Turn};
+use super::{Confirmed, Job, Notice, Output, Received, Snapshots, ToApply, ToConsensus, ToLog, Turn};
 use crate::member::apply::{self, Reply};
 use crate::member::error::EtcdError;
 use crate::member::raft::{Consensus, Effect, Input, Outcome};
@@ -21,33 +21,9 @@ pub struct ConsensusStage {
     installing: Option<(u64, Turn)>,
 }
 
-/// More methods of [`ConsensusStage`], for server and simulator. The library does not export this trait.
-pub trait Failover {
+impl ConsensusStage {
     /// Does one step for all these messages.
-    fn step_with(&mut self, now: Instant, messages: impl IntoIterator<Item = ConsensusMessage>, out: &mut Vec<Output>);
-
-    /// Call this before each tick, and when a route has changed.
-    fn set_links(&mut self, links: Links);
-
-    /// Call this before each tick, with the [`ids`](crate::member::membership::replica::ids) that are applied.
-    fn set_replicas(&mut self, replicas: Vec<u64>);
-
-    /// Call this before each tick. An ailment is a fault of this machine for which a sole member would refuse writes.
-    fn set_ailment(&mut self, has_ailment: bool);
-
-    /// The leader that clients are told of, and its term. Raft forgets the leader in each routine election, but clients
-    /// take `no leader` as final. So this is `None` only after an election time-out without a leader.
-    fn recent_leader(&self) -> Option<(u64, u64)>;
-
-    /// Whether this member leads, and can commit without detours. Only then does a snapshot on a detour yield.
-    fn commits_directly(&self) -> bool;
-
-    /// Tells why any stage of this member has stopped it.
-    fn diagnosis(&self) -> Diagnosis;
-}
-
-impl Failover for ConsensusStage {
-    fn step_with(&mut self, now: Instant, messages: impl IntoIterator<Item = ConsensusMessage>, out: &mut Vec<Output>) {
+    pub fn step(&mut self, now: Instant, messages: impl IntoIterator<Item = ToConsensus>, out: &mut Vec<Output>) {
         let mut inputs = Vec::new();
         let mut store_commits = false;
         for message in messages {
@@ -67,32 +43,37 @@ impl Failover for ConsensusStage {
         self.installing.take_if(|(index, _)| *index <= self.consensus.status().applied);
     }
 
-    fn set_links(&mut self, links: Links) {
+    /// Call this before each tick, and when a route has changed.
+    pub fn set_links(&mut self, links: Links) {
         self.consensus.set_links(links);
     }
 
-    fn set_replicas(&mut self, replicas: Vec<u64>) {
+    /// Call this before each tick, with the [`ids`](crate::member::membership::replica::ids) that are applied.
+    pub fn set_replicas(&mut self, replicas: Vec<u64>) {
         self.consensus.set_replicas(replicas);
     }
 
-    fn set_ailment(&mut self, has_ailment: bool) {
+    /// Call this before each tick. An ailment is a fault of this machine for which a sole member would refuse writes.
+    pub fn set_ailment(&mut self, has_ailment: bool) {
         self.consensus.set_ailment(has_ailment);
     }
 
-    fn recent_leader(&self) -> Option<(u64, u64)> {
+    /// The leader that clients are told of, and its term. Raft forgets the leader in each routine election, but clients
+    /// take `no leader` as final. So this is `None` only after an election time-out without a leader.
+    pub fn recent_leader(&self) -> Option<(u64, u64)> {
         self.consensus.recent_leader()
     }
 
-    fn commits_directly(&self) -> bool {
+    /// Whether this member leads, and can commit without detours. Only then does a snapshot on a detour yield.
+    pub fn commits_directly(&self) -> bool {
         self.consensus.commits_directly()
     }
 
-    fn diagnosis(&self) -> Diagnosis {
+    /// Tells why any stage of this member has stopped it.
+    pub fn diagnosis(&self) -> Diagnosis {
         self.diagnosis.clone()
     }
-}
 
-impl ConsensusStage {
     pub(super) fn new(consensus: Consensus, snapshots: Arc<Snapshots>, damage: DamageSignal) -> ConsensusStage {
         ConsensusStage { consensus, snapshots, damage, diagnosis: Diagnosis::default(), installing: None }
     }
@@ -112,22 +93,22 @@ impl ConsensusStage {
     }
 
     /// Adds what a message has for the next step to `inputs`.
-    fn sort(&mut self, message: ConsensusMessage, inputs: &mut Vec<Input>, store_commits: &mut bool) {
+    fn sort(&mut self, message: ToConsensus, inputs: &mut Vec<Input>, store_commits: &mut bool) {
         match message {
-            ConsensusMessage::Input(input) => {
+            ToConsensus::Input(input) => {
                 *store_commits &= !matches!(input, Input::StoreDurable(_));
                 if matches!(input, Input::Tick) {
                     self.consensus.set_damaged(self.damage.is_raised());
                 }
                 inputs.push(input);
             }
-            ConsensusMessage::Withdraw(request_id) => self.consensus.withdraw(request_id),
-            ConsensusMessage::Snapshot(Received { index, message, turn }) => {
+            ToConsensus::Withdraw(request_id) => self.consensus.withdraw(request_id),
+            ToConsensus::Snapshot(Received { index, message, turn }) => {
                 self.installing = Some((index, turn));
                 inputs.push(Input::Message(message));
             }
-            ConsensusMessage::StoreCommits => *store_commits = true,
-            ConsensusMessage::Batch(messages) => {
+            ToConsensus::StoreCommits => *store_commits = true,
+            ToConsensus::Batch(messages) => {
                 inputs.reserve(messages.len());
                 messages.into_iter().for_each(|message| self.sort(message, inputs, store_commits));
             }

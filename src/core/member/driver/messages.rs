@@ -34,15 +34,6 @@ pub enum Output {
 
 pub enum ToConsensus {
     Input(Input),
-    Inputs(Vec<Input>),
-    Snapshot(Received),
-    /// The backend has been given a batch to commit.
-    StoreCommits,
-}
-
-/// All that the consensus stage takes. [`ToConsensus`] and [`Input`] are released, so a new kind of message goes here.
-pub enum ConsensusMessage {
-    Input(Input),
     /// Nobody waits for the request or membership change with this id any more. Sent later, the request could undo
     /// what its client has done since.
     Withdraw(u64),
@@ -50,7 +41,7 @@ pub enum ConsensusMessage {
     /// The backend has been given a batch to commit.
     StoreCommits,
     /// Messages that belong to one step, in order.
-    Batch(Vec<ConsensusMessage>),
+    Batch(Vec<ToConsensus>),
 }
 
 pub enum ToLog {

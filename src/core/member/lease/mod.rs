@@ -12,9 +12,7 @@
 
 mod clock;
 mod keeper;
-#[doc(hidden)]
 pub mod route;
-#[doc(hidden)]
 pub mod serve;
 mod table;
 

@@ -191,20 +191,6 @@ impl Membership {
         self.save_downgrade(store);
     }
 
-    /// The former name of [`Membership::apply_version`].
-    #[doc(hidden)]
-    pub fn set_version(&mut self, store: &mut Store, version: &str) {
-        self.apply_version(store, version, 0);
-    }
-
-    /// The former name of [`Membership::apply_downgrade`].
-    #[doc(hidden)]
-    pub fn set_downgrade(store: &mut Store, set: &DowngradeInfoSetRequest) {
-        let mut membership = Membership::default();
-        let _ = membership.load_versions(store);
-        membership.apply_downgrade(store, set);
-    }
-
     fn save_downgrade(&self, store: &mut Store) {
         let json = serde_json::to_vec(&self.downgrade).expect("strings and numbers");
         store.bucket_put(Bucket::Cluster, DOWNGRADE, &json);

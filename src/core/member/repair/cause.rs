@@ -1,7 +1,7 @@
 //! Why a member has stopped itself.
 //!
-//! The released [`Output::Fatal`] has only a text, which is for people. A stage that stops leaves its [`Cause`] in the
-//! member's [`Diagnosis`], and repairs decide by that.
+//! The text of [`Output::Fatal`] is for people. One failure can stop several stages and tasks, in any order. So a stage
+//! leaves its [`Cause`] in the member's [`Diagnosis`], and repairs decide by the first.
 
 use std::sync::{Arc, OnceLock};
 

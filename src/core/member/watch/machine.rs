@@ -363,7 +363,6 @@ impl Watchers {
     }
 
     /// Whether compactions wait for the watchers of a large deletion.
-    #[doc(hidden)]
     pub fn keeps_history(&self) -> bool {
         self.shielded.history.is_some()
     }

@@ -18,7 +18,6 @@ use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
 use zstd::zstd_safe::{DCtx, DDict};
 
-#[doc(hidden)]
 pub use self::live::{Checked, FileCheck};
 use self::search::Search;
 use self::tree::{Item, Node, Pages, Tree};

@@ -73,7 +73,6 @@ impl Watches {
     }
 
     /// Opens a stream without a check of its token. If it has one, it shares no watches with other streams.
-    #[doc(hidden)]
     pub fn open(&self, request: Request<Streaming<Bytes>>) -> WatchStream {
         let caller = Caller::of(&request);
         self.join(&caller, caller.rights().are_anonymous(), request)

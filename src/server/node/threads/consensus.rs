@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use lockstep_core::member::driver::{ConsensusMessage, ConsensusStage, Failover, Output};
+use lockstep_core::member::driver::{ConsensusStage, Output, ToConsensus};
 use lockstep_core::member::membership::replica;
 use lockstep_core::member::raft::Input;
 use lockstep_host::os::steps;
@@ -35,9 +35,9 @@ impl Machine {
 }
 
 impl steps::Machine for Machine {
-    type Input = ConsensusMessage;
+    type Input = ToConsensus;
 
-    fn step(&mut self, inputs: &mut Vec<ConsensusMessage>, tick: Option<Duration>) {
+    fn step(&mut self, inputs: &mut Vec<ToConsensus>, tick: Option<Duration>) {
         let node = &self.wires.node;
         if let Some(late) = tick {
             let leads_others = || node.status().leader == node.member_id && node.membership().members().count() > 1;
@@ -48,16 +48,15 @@ impl steps::Machine for Machine {
             arriving.into_iter().for_each(|from| self.stage.part_arrived(from));
             self.stage.set_replicas(replica::ids(&node.membership()));
             self.stage.set_ailment(node.ailment().is_some());
-            inputs.push(ConsensusMessage::Input(Input::Tick));
+            inputs.push(ToConsensus::Input(Input::Tick));
         }
         // The node learns its standing and the progress of all members at every tick and after every membership change.
-        let shows_progress = |message| matches!(message, &ConsensusMessage::Input(Input::Tick | Input::ConfChange(_)));
+        let shows_progress = |message| matches!(message, &ToConsensus::Input(Input::Tick | Input::ConfChange(_)));
         let shows_progress = inputs.iter().any(shows_progress);
-        if inputs.iter().any(|message| matches!(message, ConsensusMessage::Input(Input::Tick | Input::Unreachable(_))))
-        {
+        if inputs.iter().any(|message| matches!(message, ToConsensus::Input(Input::Tick | Input::Unreachable(_)))) {
             self.stage.set_links(self.wires.network.links());
         }
-        self.stage.step_with(node.now(), inputs.drain(..), &mut self.out);
+        self.stage.step(node.now(), inputs.drain(..), &mut self.out);
         self.out.drain(..).for_each(|output| self.wires.deliver(output));
         let consensus = self.stage.consensus();
         node.cluster.set_status(consensus.status(), self.stage.recent_leader());

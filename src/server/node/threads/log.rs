@@ -116,7 +116,7 @@ impl LogThread {
         }
         for output in self.out.drain(..) {
             match output {
-                Output::Consensus(message) => self.wires.node.mailbox.step_with(message.into()),
+                Output::Consensus(message) => self.wires.node.mailbox.step_with(message),
                 output => self.wires.deliver(output),
             }
         }

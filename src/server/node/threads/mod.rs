@@ -44,7 +44,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant as StdInstant};
 
 use lockstep_core::member::apply::Input as ApplyInput;
-use lockstep_core::member::driver::{ConsensusMessage, Received, Stages, ToApply, ToBackend, ToConsensus, ToLog};
+use lockstep_core::member::driver::{Received, Stages, ToApply, ToBackend, ToConsensus, ToLog};
 use lockstep_core::member::raft::Input;
 use lockstep_core::ports::clock::{Clock, Instant};
 use lockstep_core::ports::network::Network;
@@ -104,7 +104,7 @@ pub struct Pace {
 /// Sends inputs to consensus and to the apply thread. Sending never blocks, and clones are cheap.
 #[derive(Clone)]
 pub struct Mailbox {
-    consensus: Sender<ConsensusMessage>,
+    consensus: Sender<ToConsensus>,
     steps: Arc<Steps<Machine>>,
     apply: Sender<ToApply>,
     /// The peers from which a part of a message has arrived since the last tick.
@@ -124,10 +124,10 @@ pub fn mailbox() -> (Mailbox, Inbox) {
 impl Mailbox {
     /// Sends an input to the consensus thread. After the member has stopped, the input is dropped.
     pub fn consensus(&self, input: Input) {
-        self.consensus.send(ConsensusMessage::Input(input));
+        self.consensus.send(ToConsensus::Input(input));
     }
 
-    pub(super) fn send(&self, message: ConsensusMessage) {
+    pub(super) fn send(&self, message: ToConsensus) {
         self.consensus.send(message);
     }
 
@@ -136,20 +136,20 @@ impl Mailbox {
     }
 
     pub fn snapshot(&self, received: Received) {
-        self.consensus.send(ConsensusMessage::Snapshot(received));
+        self.consensus.send(ToConsensus::Snapshot(received));
     }
 
     pub fn inputs(&self, inputs: Vec<Input>) {
-        self.consensus.send(ToConsensus::Inputs(inputs).into());
+        self.consensus.send(ToConsensus::Batch(inputs.into_iter().map(ToConsensus::Input).collect()));
     }
 
     /// Like [`Mailbox::inputs`], but the calling thread may do the step. So it must not hold a lock of the node or of
     /// the transport.
     pub fn step(&self, inputs: Vec<Input>) {
-        self.step_with(ToConsensus::Inputs(inputs).into());
+        self.step_with(ToConsensus::Batch(inputs.into_iter().map(ToConsensus::Input).collect()));
     }
 
-    pub(super) fn step_with(&self, message: ConsensusMessage) {
+    pub(super) fn step_with(&self, message: ToConsensus) {
         self.consensus.send_later(message);
         self.steps.try_here();
     }

@@ -152,7 +152,6 @@ metrics! {
         (0.001, 14),
     );
     pub wal_written_bytes: gauge("etcd_disk_wal_write_bytes_total", "Total number of bytes written in WAL.");
-    #[doc(hidden)]
     pub backend_commit_seconds: histogram(
         "etcd_disk_backend_commit_duration_seconds",
         "The latency distributions of commit called by backend.",

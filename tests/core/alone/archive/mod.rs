@@ -6,7 +6,7 @@ mod surroundings;
 
 use std::sync::Arc;
 
-use lockstep_core::Mutant;
+use lockstep_core::Mutation;
 use lockstep_core::member::archive::catalog;
 use lockstep_core::member::archive::format::{self, Snapshot};
 use lockstep_core::member::archive::{Archiver, Checks, Done, Facts, Job, News, Settings};
@@ -118,20 +118,20 @@ impl Component for Archive {
         "time restored",
         "time refused",
     ];
-    const MUTANTS: &[Mutant] = &[
-        Mutant::ArchiveGapHidden,
-        Mutant::ArchiveUncommitted,
-        Mutant::ArchiverStopsAfterError,
-        Mutant::ChainNeverRead,
-        Mutant::ConflictTakenForSuccess,
-        Mutant::FollowerKeepsNoLog,
-        Mutant::GapAfterElection,
-        Mutant::InheritedTimesTrusted,
-        Mutant::PartsRemovedAfterError,
-        Mutant::PrunedUnverified,
-        Mutant::RetentionCutsChain,
-        Mutant::RetentionTooShort,
-        Mutant::RetentionTrustsClock,
+    const MUTANTS: &[Mutation] = &[
+        Mutation::ArchiveGapHidden,
+        Mutation::ArchiveUncommitted,
+        Mutation::ArchiverStopsAfterError,
+        Mutation::ChainNeverRead,
+        Mutation::ConflictTakenForSuccess,
+        Mutation::FollowerKeepsNoLog,
+        Mutation::GapAfterElection,
+        Mutation::InheritedTimesTrusted,
+        Mutation::PartsRemovedAfterError,
+        Mutation::PrunedUnverified,
+        Mutation::RetentionCutsChain,
+        Mutation::RetentionTooShort,
+        Mutation::RetentionTrustsClock,
     ];
 
     fn new(random: &mut Random) -> Archive {

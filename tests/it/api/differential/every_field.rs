@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use lockstep::member::error::EtcdError;
 use lockstep::proto::authpb::{Permission, permission};
 use lockstep::proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep::proto::etcdserverpb::*;
+use lockstep_core::member::error::EtcdError;
 use lockstep_proto::schema::{METHODS, Method};
 use lockstep_server::http::gateway::encode::encode;
 use serde_json::Value;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use lockstep::member::auth::{Auth, Change, Identity, ROOT};
-use lockstep::mvcc::{Options, Store};
 use lockstep::proto::authpb::{Permission, permission};
 use lockstep::proto::etcdserverpb::request_op::Request as Op;
 use lockstep::proto::etcdserverpb::*;
+use lockstep_core::member::auth::{Auth, Change, Identity, ROOT};
+use lockstep_core::mvcc::{Options, Store};
 use lockstep_sim::disk::MemDisk;
 use proptest::prelude::*;
 

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use lockstep::base64;
 use lockstep::proto::etcdserverpb::*;
+use lockstep_core::base64;
 use lockstep_server::auth::login_limits::{LoginLimits, MAX_ADDRESSES, address_of};
 use proptest::prelude::*;
 

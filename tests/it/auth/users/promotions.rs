@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use lockstep::net::dialer::{Address, Dialer};
-use lockstep::net::tls::{self, ClientSettings, Settings};
+use lockstep_host::net::dialer::{Address, Dialer};
+use lockstep_host::net::tls::{self, ClientSettings, Settings};
 use serde_json::Value;
 
 use crate::util::certificates::Authority;

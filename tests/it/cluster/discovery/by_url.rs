@@ -1,7 +1,7 @@
 //! v2 discovery: the members of a new cluster register below a URL of another cluster. A real etcd 3.4 can be this
 //! cluster, and reports the same errors.
 
-use lockstep::net::initial_cluster::bootstrap_of;
+use lockstep_host::net::initial_cluster::bootstrap_of;
 use lockstep_server::config;
 use lockstep_server::config::proxy::Mode;
 

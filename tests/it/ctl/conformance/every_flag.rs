@@ -1,7 +1,7 @@
 //! Whether the sessions use every flag.
 
-use lockstep::ctl;
-use lockstep::ctl::flags::Flag;
+use lockstep_ctl as ctl;
+use lockstep_ctl::flags::Flag;
 
 use super::Said;
 

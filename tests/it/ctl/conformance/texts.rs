@@ -4,11 +4,11 @@
 
 use std::path::Path;
 
-use lockstep::ctl::commands::txn;
-use lockstep::os::text::{Line, Lines};
 use lockstep::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep::proto::etcdserverpb::request_op::Request;
 use lockstep::proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
+use lockstep_ctl::commands::txn;
+use lockstep_host::text::lines::{Line, Lines};
 use proptest::collection::vec;
 use proptest::prelude::*;
 

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use lockstep::member::boot::STORE_PATH;
-use lockstep::member::lease::Table;
-use lockstep::mvcc::{Bucket, Options, Store};
-use lockstep::os::disk::RealDisk;
 use lockstep::proto::etcdserverpb::*;
 use lockstep::proto::leasepb::Lease;
+use lockstep_core::member::boot::STORE_PATH;
+use lockstep_core::member::lease::Table;
+use lockstep_core::mvcc::{Bucket, Options, Store};
+use lockstep_host::os::disk::RealDisk;
 use prost::Message;
 
 use super::convert;

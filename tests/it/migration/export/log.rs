@@ -1,8 +1,8 @@
 //! The writer of etcd's write-ahead log: whatever is written is read back by the importer's reader.
 
-use lockstep::interop::wal::write::{FIRST_FILE, Writer};
-use lockstep::interop::wal::{File, Log, Mark, Metadata};
 use lockstep::proto::raftpb::{ConfState, Entry, HardState};
+use lockstep_core::interop::wal::write::{FIRST_FILE, Writer};
+use lockstep_core::interop::wal::{File, Log, Mark, Metadata};
 use proptest::collection::vec;
 use proptest::prelude::*;
 

@@ -2,10 +2,10 @@
 //! with a flipped bit in each of their bytes, and truncated to each length.
 
 use bytes::Bytes;
-use lockstep::interop::wal::request::EtcdEntry;
-use lockstep::interop::wal::{Error, File, Log};
 use lockstep::proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use lockstep::proto::raftpb::{Entry, HardState};
+use lockstep_core::interop::wal::request::EtcdEntry;
+use lockstep_core::interop::wal::{Error, File, Log};
 use prost::Message;
 
 /// Returns the offset after the last frame of a file. A frame is a record with its length and padding.

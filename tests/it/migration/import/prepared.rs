@@ -5,12 +5,12 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use lockstep::member::boot::STORE_PATH;
-use lockstep::mvcc::{Bucket, BucketEntry, HashKv, Options, Store};
-use lockstep::os::disk::RealDisk;
 use lockstep::proto::etcdserverpb::{
     AuthUserAddRequest, LeaseGrantRequest, LeaseRevokeRequest, MemberAddRequest, MemberRemoveRequest,
 };
+use lockstep_core::member::boot::STORE_PATH;
+use lockstep_core::mvcc::{Bucket, BucketEntry, HashKv, Options, Store};
+use lockstep_host::os::disk::RealDisk;
 use serde_json::{Value, json};
 
 use super::{copied, copy_dir, lockstepctl, run};

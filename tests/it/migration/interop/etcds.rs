@@ -5,15 +5,16 @@ use std::path::Path;
 use std::process::Command;
 
 use bytes::Bytes;
-use lockstep::interop::bbolt::{Db, PAGE_BYTES};
-use lockstep::interop::etcd::{Etcd, KeyRow, key_of};
-use lockstep::interop::snapshot::{self, Sealed};
-use lockstep::mvcc::read::Revision;
+use lockstep::proto::etcdserverpb::request_op::Request;
 use lockstep::proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, HashKvRequest, LeaseGrantRequest, LeaseLeasesRequest, PutRequest,
-    RangeRequest, RequestOp, TxnRequest, request_op::Request,
+    RangeRequest, RequestOp, TxnRequest,
 };
 use lockstep::proto::mvccpb::KeyValue;
+use lockstep_core::interop::bbolt::{Db, PAGE_BYTES};
+use lockstep_core::interop::etcd::{Etcd, KeyRow, key_of};
+use lockstep_core::interop::snapshot::{self, Sealed};
+use lockstep_core::mvcc::read::Revision;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::io::Write;

@@ -4,16 +4,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep::interop::bbolt::PAGE_BYTES;
-use lockstep::interop::etcd::key_of;
-use lockstep::interop::restore::NewCluster;
-use lockstep::interop::store::{Everything, Keep, load};
-use lockstep::mvcc::read::{Read, Revision};
-use lockstep::mvcc::{self, Backend, Bucket, Store};
-use lockstep::os::disk::RealDisk;
-use lockstep::ports::disk::Disk;
 use lockstep::proto::leasepb::Lease;
 use lockstep::proto::mvccpb::KeyValue;
+use lockstep_core::interop::bbolt::PAGE_BYTES;
+use lockstep_core::interop::etcd::key_of;
+use lockstep_core::interop::restore::NewCluster;
+use lockstep_core::interop::store::{Everything, Keep, load};
+use lockstep_core::mvcc::read::{Read, Revision};
+use lockstep_core::mvcc::{self, Backend, Bucket, Store};
+use lockstep_core::ports::disk::Disk;
+use lockstep_host::os::disk::RealDisk;
 use prost::Message;
 
 use super::{Buckets, Row, write};

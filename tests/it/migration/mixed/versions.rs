@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use lockstep::member::membership::Membership;
-use lockstep::member::membership::version::{Decision, Report, Version};
-use lockstep::mvcc::{Options, Store};
 use lockstep::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use lockstep::proto::etcdserverpb::*;
+use lockstep_core::member::membership::Membership;
+use lockstep_core::member::membership::version::{Decision, Report, Version};
+use lockstep_core::mvcc::{Options, Store};
 use lockstep_sim::disk::MemDisk;
 
 use super::check::check;

@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use lockstep::calendar::Civil;
+use lockstep_core::calendar::Civil;
 use lockstep_server::telemetry::log_file::{LogFile, Rotation};
 use serde_json::Value;
 

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use lockstep::proto::etcdserverpb::{AlarmRequest, AlarmType, RangeRequest, alarm_request::AlarmAction};
+use lockstep::proto::etcdserverpb::alarm_request::AlarmAction;
+use lockstep::proto::etcdserverpb::{AlarmRequest, AlarmType, RangeRequest};
 use lockstep_core::mvcc::Store;
 use lockstep_host::os::disk::RealDisk;
 

@@ -8,9 +8,10 @@ use std::time::Duration;
 use lockstep::proto::etcdserverpb::cluster_client::ClusterClient;
 use lockstep::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use lockstep::proto::etcdserverpb::request_op::Request;
 use lockstep::proto::etcdserverpb::{
     CompactionRequest, Compare, DefragmentRequest, HashKvRequest, MemberAddRequest, PutRequest, RangeRequest,
-    RequestOp, SnapshotRequest, TxnRequest, request_op::Request,
+    RequestOp, SnapshotRequest, TxnRequest,
 };
 use tonic::{Code, Status};
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::thread::{JoinHandle, spawn};
 
 use bytes::Bytes;
-use lockstep::mvcc::read::Write;
-use lockstep::mvcc::{Backend, Options, Store};
-use lockstep::os::disk::RealDisk;
-use lockstep::os::disk_space::DiskSpace;
 use lockstep_core::member::driver;
+use lockstep_core::mvcc::read::Write;
+use lockstep_core::mvcc::{Backend, Options, Store};
+use lockstep_host::os::disk::RealDisk;
+use lockstep_host::os::disk_space::DiskSpace;
 use lockstep_server::node::threads::WaitForSpace;
 
 use crate::util::volume::Volume;

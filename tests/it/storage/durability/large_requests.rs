@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use lockstep::proto::etcdserverpb::cluster_client::ClusterClient;
 use lockstep::proto::etcdserverpb::{MemberAddRequest, PutRequest, RangeRequest};
-use lockstep::wal::{MAX_DATA_BYTES, MAX_RECORD_BYTES};
+use lockstep_core::wal::{MAX_DATA_BYTES, MAX_RECORD_BYTES};
 use lockstep_proto::raftpb::{Entry, Message, MessageType};
 use prost::Message as _;
 use tonic::Code;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::sync::LazyLock;
 
-use lockstep::net::tls::dry_run::{Role, verify};
+use lockstep_host::net::tls::dry_run::{Role, verify};
 use rcgen::{GeneralSubtree, NameConstraints};
 use serde::Deserialize;
 
@@ -73,7 +73,7 @@ async fn generated_chains_are_judged_as_by_go() {
         accepted += usize::from(found.is_empty());
         reasons.insert(found.clone());
         if found.is_empty() {
-            let own = lockstep::net::tls::Details::read(&cert_file).expect("a valid chain").swap_remove(0);
+            let own = lockstep_host::net::tls::Details::read(&cert_file).expect("a valid chain").swap_remove(0);
             assert_eq!(own.certificate.common_name, *common_name, "{case}");
         }
         if number >= HANDSHAKES {

@@ -3,7 +3,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use lockstep::net::tls::self_signed;
+use lockstep_host::net::tls::self_signed;
 
 use super::*;
 

@@ -114,7 +114,7 @@ async fn certificates_of_version_1_are_accepted() {
     assert_eq!(Client::new(client(old.clone())).unwrap().warnings(), [""; 0]);
     expect("version 1", errors(server(common.clone()), client(old.clone())).await, ("", ""));
     // Newer releases of openssl add extensions by themselves.
-    let is_old = lockstep::net::tls::Details::read(&old.cert_file).unwrap()[0].certificate.version == 1;
+    let is_old = lockstep_host::net::tls::Details::read(&old.cert_file).unwrap()[0].certificate.version == 1;
     let warnings = Server::new(server(Settings { trusted_ca_file: old.cert_file, ..common })).unwrap().warnings();
     assert_eq!(warnings.iter().any(|it| it.contains("can sign certificates with any name")), is_old, "{warnings:?}");
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::routing::get;
-use lockstep::net::dialer::{Address, Dialer};
-use lockstep::net::tls::{self, ServerSettings};
-use lockstep::net::url;
-use lockstep::os::open_files;
+use lockstep_host::net::dialer::{Address, Dialer};
+use lockstep_host::net::tls::{self, ServerSettings};
+use lockstep_host::net::url;
+use lockstep_host::os::open_files;
 use lockstep_server::config;
 use lockstep_server::connection::listen::{self, Listener, ServeOptions, SocketOptions};
 use lockstep_server::pool::workers::Workers;

@@ -3,7 +3,7 @@
 
 use http::header::AUTHORIZATION;
 use http_body_util::BodyExt;
-use lockstep::net::dialer::{Address, Dialer};
+use lockstep_host::net::dialer::{Address, Dialer};
 use rcgen::DistinguishedName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

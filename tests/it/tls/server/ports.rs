@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::BodyExt;
-use lockstep::net::dialer::{Address, Dialer};
+use lockstep_host::net::dialer::{Address, Dialer};
 use rustls::pki_types::PrivateKeyDer;
 use tokio::net::TcpSocket;
 use tokio_rustls::client::TlsStream;

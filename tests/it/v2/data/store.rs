@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use lockstep::interop::etcd::Member;
-use lockstep::interop::v2_store::{Event, Image, Node, V2Store};
+use lockstep_core::interop::etcd::Member;
+use lockstep_core::interop::v2_store::{Event, Image, Node, V2Store};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use serde_json::{Value, json};

@@ -31,7 +31,6 @@ const BYPASS_TICKS: u64 = 2;
 
 impl Consensus {
     /// Replaces the limit of 64 MiB, which is too large for a simulation. Sizes are known in steps of 16 KiB.
-    #[doc(hidden)]
     pub fn set_backlog_bytes(&mut self, bytes: u64) {
         self.backlog_bytes = bytes;
     }

@@ -282,7 +282,6 @@ impl Consensus {
     }
 
     /// Replaces the limit `SLACK_BYTES` of 128 MiB, which is too large for a test.
-    #[doc(hidden)]
     pub fn set_log_slack_bytes(&mut self, bytes: u64) {
         self.log_slack_bytes = bytes;
     }
