@@ -1,7 +1,7 @@
 //! Lockstep, a replacement for etcd: deterministic state machines, which are tested in simulation.
 //!
-//! This crate is the library's API. The crates behind it, such as `lockstep-core`, change freely. A program that follows
-//! the examples below keeps working; `CHANGELOG.md` has the step for any other change.
+//! This crate is the library's API. The crates behind it, such as `lockstep-core`, change freely. A program that
+//! follows the examples below keeps working; `CHANGELOG.md` has the step for any other change.
 //!
 //! | to | use | feature |
 //! | --- | --- | --- |

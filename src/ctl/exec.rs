@@ -1,8 +1,6 @@
 //! Runs the commands of `watch … -- command` and `lock name command`, with Go's texts for failures. Also catches
 //! the signals that end `lock` and `elect`.
 
-mod family;
-
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
@@ -10,6 +8,7 @@ use std::process::{Command, ExitStatus, Stdio};
 
 use lockstep_host::golang::quote;
 use lockstep_host::os::errno_text;
+use lockstep_host::os::family::{self, Guard};
 use rustix::process::Pid;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -51,16 +50,15 @@ pub async fn run_while(
             command.env(variable, value);
         }
     }
-    if lost.is_some() {
-        family::tie(&mut command);
-    }
+    let mut guard = lost.as_ref().and_then(|_| Guard::start());
     let ran = match command.spawn() {
         Ok(mut child) => {
             let pid = Pid::from_child(&child);
+            guard.iter_mut().for_each(|guard| guard.watch(pid));
             tokio::select! {
                 ran = tokio::task::spawn_blocking(move || child.wait()) => ran.unwrap_or_else(|why| Err(why.into())),
                 Some(text) = async { Some(lost?.await) } => {
-                    family::stop(pid).await;
+                    family::stop(pid);
                     return Err(Ended { text, code: None });
                 }
             }

@@ -24,7 +24,8 @@ pub struct StreamTimer {
 }
 
 impl Leadership {
-    /// `leader` is that of Raft, and `recent` is [`ConsensusStage::recent_leader`](super::driver::ConsensusStage::recent_leader).
+    /// `leader` is that of Raft, and `recent` is
+    /// [`ConsensusStage::recent_leader`](super::driver::ConsensusStage::recent_leader).
     pub fn of(leader: u64, recent: Option<(u64, u64)>) -> Leadership {
         match (leader, recent) {
             (1.., _) => Leadership::Known,

@@ -18,7 +18,7 @@ A command is run while the lock is held, with ETCD_LOCK_KEY and ETCD_LOCK_REV in
 
 $ lock name -- sh -c 'echo \"$ETCD_LOCK_KEY\"'
 
-If the lease may have expired, the command and its children are stopped, and the exit code is 1.
+If the lease may have expired, or the key is deleted, the command and its children are stopped, and the exit code is 1.
 ";
 
 pub fn run(context: &mut Context) -> Result<(), Failure> {
@@ -62,11 +62,14 @@ async fn hold(context: &mut Context, client: &Client) -> Result<(), Failure> {
         let variables = vec![("ETCD_LOCK_KEY", key), ("ETCD_LOCK_REV", revision.to_string())];
         let mut is_lost = false;
         let lost = async {
-            session.expired().await;
+            let why = tokio::select! {
+                () = session.expired() => "session expired: another client may hold the lock, so the command was \
+                                           stopped; a longer --ttl outlasts longer outages",
+                () = contender.deleted() => "session expired, or the lock's key was deleted: another client may hold \
+                                             the lock, so the command was stopped",
+            };
             is_lost = true;
-            "session expired: another client may hold the lock, so the command was stopped; a longer --ttl outlasts \
-             longer outages"
-                .to_owned()
+            why.to_owned()
         };
         let ended = exec::run_while(command, variables, Variables::Keep, Some(lost)).await;
         // The cluster may be out of reach, and the key ends with its lease.

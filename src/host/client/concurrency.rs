@@ -70,6 +70,18 @@ impl Contender {
         if own.kvs.first().is_some_and(|kv| kv.create_revision == self.revision) { Ok(own) } else { Err(lost.into()) }
     }
 
+    /// Returns when this contender's key has been deleted. Outlasts all errors.
+    pub async fn deleted(&self) {
+        const LOST: &str = "lost";
+        loop {
+            match self.read_own(LOST).await {
+                Ok(own) if self.wait_for_deletion(&self.key, revision_of(&own.header)).await.is_ok() => return,
+                Err(why) if why == LOST => return,
+                _ => tokio::time::sleep(std::time::Duration::from_millis(500)).await,
+            }
+        }
+    }
+
     /// Releases the lock. A key that another call has created since is kept.
     pub async fn unlock(&self) -> Result<(), String> {
         if self.is_denied {
@@ -135,17 +147,20 @@ impl Contender {
             };
             let response = self.client.range_until(never(), request).await?;
             let Some(before) = response.kvs.first() else { return Ok(()) };
-            let start_revision = revision_of(&response.header);
-            let request = WatchCreateRequest { key: before.key.to_vec(), start_revision, ..Default::default() };
-            let mut watched = self.watches.watch(request);
-            loop {
-                let Some(watched) = watched.recv().await else { return Err("lost watcher waiting for delete".into()) };
-                if let Some(why) = watched.error {
-                    return Err(why);
-                }
-                if watched.events.iter().any(|event| event.r#type() == EventType::Delete) {
-                    break;
-                }
+            self.wait_for_deletion(&before.key, revision_of(&response.header)).await?;
+        }
+    }
+
+    async fn wait_for_deletion(&self, key: &[u8], start_revision: i64) -> Result<(), String> {
+        let request = WatchCreateRequest { key: key.to_vec(), start_revision, ..Default::default() };
+        let mut watched = self.watches.watch(request);
+        loop {
+            let Some(watched) = watched.recv().await else { return Err("lost watcher waiting for delete".into()) };
+            if let Some(why) = watched.error {
+                return Err(why);
+            }
+            if watched.events.iter().any(|event| event.r#type() == EventType::Delete) {
+                return Ok(());
             }
         }
     }

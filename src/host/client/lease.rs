@@ -120,6 +120,8 @@ impl Keeper {
     async fn keep(&mut self, (up, mut stream): Opened, sent: Instant) -> Option<Status> {
         // The times of the last request and of the next one.
         let (mut sent, mut next) = (sent, never());
+        // The pings of HTTP/2 notice a frozen member later than a short lease expires.
+        let (mut patience, mut overdue) = (Duration::ZERO, never());
         loop {
             tokio::select! {
                 answer = stream.message() => {
@@ -134,6 +136,7 @@ impl Keeper {
                     self.client.note_answer();
                     let ttl = Duration::from_secs(answer.ttl as u64);
                     next = sent.checked_add(ttl / 3).unwrap_or_else(never);
+                    (patience, overdue) = (ttl / 4, never());
                     self.deadline = sent.checked_add(ttl).unwrap_or_else(never);
                     if self.answers.send(answer).is_err() {
                         return None;
@@ -142,6 +145,11 @@ impl Keeper {
                 () = sleep_until(next) => {
                     (sent, next) = (Instant::now(), never());
                     let _ = up.send(LeaseKeepAliveRequest { id: self.id });
+                    overdue = sent.checked_add(patience).unwrap_or_else(never);
+                }
+                () = sleep_until(overdue), if self.client.endpoints.len() > 1 => {
+                    self.client.switch_endpoint();
+                    return Some(Status::deadline_exceeded("the member does not answer"));
                 }
                 () = sleep_until(self.deadline) => return None,
                 () = self.answers.closed() => return None,

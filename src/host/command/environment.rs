@@ -54,7 +54,9 @@ impl Flags {
                 )));
             }
             if name.starts_with("ETCDCTL_") {
-                let pair = format!("{name}={}", String::from_utf8_lossy(value.as_bytes()));
+                let is_secret = ["PASS", "USER", "TOKEN", "SECRET"].iter().any(|part| name.contains(part));
+                let shown = masked(if is_secret { b"password" } else { b"" }, value.as_bytes());
+                let pair = format!("{name}={}", String::from_utf8_lossy(&shown));
                 say_error(&zap_line("warn", "flags/flag.go:94", "unrecognized environment variable", &pair));
             }
         }

@@ -9,6 +9,7 @@
 //! backup_dir    lists a folder of scheduled backups
 //! shares        locks and syncs in folders for backups, as far as they can
 //! process       hides secrets from the process list, and sets up the resolver
+//! family        stops a command with its descendants
 //! memory        the heap of the process, and its limit
 //! memory_lock   keeps the process from being swapped out
 //! queue         the messages that wait for a thread
@@ -24,6 +25,7 @@ pub mod backup_dir;
 pub mod cached_reads;
 pub mod disk;
 pub mod disk_space;
+pub mod family;
 pub mod host_name;
 pub mod memory;
 #[cfg(target_os = "linux")]

@@ -14,6 +14,7 @@ static ARGUMENTS: OnceLock<Vec<OsString>> = OnceLock::new();
 ///
 /// No other thread may run yet, because this sets a variable.
 pub unsafe fn begin() -> &'static [OsString] {
+    super::family::serve_as_guard();
     // Otherwise glibc reads only a name's first line in `/etc/hosts`. Go reads all.
     if std::env::var_os("RESOLV_MULTI").is_none() {
         // SAFETY: the caller has promised that nothing reads the environment.
@@ -54,14 +55,19 @@ pub fn masked(flag: &[u8], value: &[u8]) -> Vec<u8> {
     shown
 }
 
+/// A URL, without its password.
+pub fn masked_url(url: &str) -> String {
+    String::from_utf8_lossy(&masked(b"", url.as_bytes())).into_owned()
+}
+
 fn without_secrets(words: &[&[u8]]) -> Vec<Vec<u8>> {
-    let adds_user = words.windows(2).position(|pair| pair == [&b"user"[..], b"add"]);
+    let adds_user = words.iter().position(|word| *word == b"user").filter(|at| words[*at..].contains(&&b"add"[..]));
     let shown = |(at, word): (usize, &&[u8])| {
         let before = words[at.saturating_sub(1)];
         let is_value = before.starts_with(b"-") && !before.contains(&b'=');
         match word.iter().position(|byte| *byte == b'=').filter(|_| word.starts_with(b"-")) {
+            _ if is_value && masked(before, word) != *word => masked(before, word),
             Some(end) => [&word[..=end], &masked(&word[..end], &word[end + 1..])].concat(),
-            None if is_value && masked(before, word) != *word => masked(before, word),
             None => masked(if adds_user.is_some_and(|command| command < at) { b"user" } else { b"" }, word),
         }
     };

@@ -48,7 +48,11 @@ pub(super) fn for_clients(flags: &Flags, host: &str) -> Result<Option<(Arc<Serve
     let mut common = listener(flags);
     if [&common.cert_file, &common.key_file, &common.trusted_ca_file].iter().all(|file| file.is_empty()) {
         if !flags.bool("auto-tls") {
-            return Ok(None);
+            let of_tls = ["client-crl-file", "listen-cipher-suites", "tls-min-version", "tls-max-version"];
+            let asks = |name: &&str| flags.changed(name) && !["", "[]"].contains(&&*flags.value(name).show());
+            return of_tls.into_iter().find(asks).map_or(Ok(None), |name| {
+                Err(format!("--{name} would have no effect: add --cert-file and --key-file, or remove --{name}"))
+            });
         }
         let directory = Path::new(&flags.text("data-dir")).join("fixtures").join("proxy");
         let years = u32::try_from(flags.int("self-signed-cert-validity")).unwrap_or(u32::MAX);

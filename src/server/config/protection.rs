@@ -50,10 +50,10 @@ pub(super) fn check(flags: &FlagSet, config: &Config) -> Result<(), String> {
     if flags.text("proxy") != "off" {
         return first_of(&[&OF_CLIENTS]).filter(|_| !has_tls(&clients)).map_or(Ok(()), |name| dropped(name, "client"));
     }
-    if !has_tls(&clients)
-        && !has_tls(&config.listen_metrics_urls)
-        && let Some(name) = first_of(&[&OF_CLIENTS, &["trusted-ca-file", "cert-file", "auto-tls"]])
-    {
+    // These may be meant for the metrics alone.
+    let files: &[_] =
+        if has_tls(&config.listen_metrics_urls) { &[] } else { &["trusted-ca-file", "cert-file", "auto-tls"] };
+    if let Some(name) = first_of(&[&OF_CLIENTS, files]).filter(|_| !has_tls(&clients)) {
         return dropped(name, "client");
     }
     // In a move to TLS, the client port has both schemes, and the peer port follows in a second round.

@@ -67,7 +67,7 @@ struct Node {
 
 /// Finds the members of a new cluster, see [`registry::find`].
 pub(super) async fn find(service: &UrlService, own: Option<&Entry>) -> Result<String, Error> {
-    let url = &service.url;
+    let url = &lockstep_host::os::process::masked_url(&service.url);
     info!("discovery-url" = url, "bootstrapping cluster using v2 discovery");
     let found = registry::find(url, async || Keys::open(service).map_err(refused), own).await;
     match &found {

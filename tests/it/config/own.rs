@@ -143,6 +143,7 @@ fn protection_is_obeyed_or_refused() {
     let urls = |urls: &str| format!("--listen-client-urls={urls} --advertise-client-urls={urls}");
     let (tls, both) = (urls("https://127.0.0.1:1"), urls("https://127.0.0.1:1,http://127.0.0.1:2"));
     let (files, peers) = ("--cert-file=c --key-file=k", "--peer-client-cert-auth --peer-trusted-ca-file=ca");
+    let metrics = format!("{files} --trusted-ca-file=ca --listen-metrics-urls=https://127.0.0.1:3");
     let in_file = "client-transport-security: {cert-file: c, key-file: k}\nlisten-client-urls: https://127.0.0.1:1";
     for (lines, words, refusal) in [
         ("", format!("{tls} --auto-tls"), ""),
@@ -151,6 +152,8 @@ fn protection_is_obeyed_or_refused() {
         ("", format!("--peer-auto-tls {peers}"), "--peer-auto-tls verifies nobody"),
         ("", format!("{tls} --auto-tls {files} --trusted-ca-file=ca"), ""),
         ("", "--client-cert-auth --trusted-ca-file=ca".to_owned(), "--listen-client-urls has no https URL"),
+        ("", format!("{metrics} --client-cert-auth"), "--listen-client-urls has no https URL"),
+        ("", metrics.clone(), ""),
         ("", files.to_owned(), "--listen-client-urls has no https URL"),
         ("", "--client-cert-auth=false ETCD_CERT_FILE=".to_owned(), ""),
         ("", format!("{tls} {files} {peers}"), "--listen-peer-urls has no https URL"),

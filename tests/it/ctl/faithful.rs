@@ -52,9 +52,15 @@ fn a_command_ends_with_its_lock() {
         let pid: u32 = eventually("the command", || fs::read_to_string(&pid_file).ok()?.trim().parse().ok());
         (holder, move || fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty()))
     };
-    let (holder, runs) = start("echo $$ > pid; exec sleep 600");
+    let (holder, runs) = start("sleep 600 & echo $! > pid; wait");
     holder.signal(libc::SIGKILL);
-    eventually("the end of the command", || !runs());
+    eventually("the end of the command's child", || !runs());
+    ctl.ok("del job/ --prefix");
+
+    let (mut holder, runs) = start("echo $$ > pid; exec sleep 600");
+    ctl.ok("del job/ --prefix");
+    assert_eq!(holder.wait_end().code(), Some(1));
+    assert!(holder.log().contains("key was deleted") && !runs());
 
     let (mut holder, runs) = start("trap '' TERM; sleep 600 & echo $! > pid; wait");
     cluster.members[0].signal(libc::SIGSTOP);
@@ -62,6 +68,16 @@ fn a_command_ends_with_its_lock() {
     assert!(holder.log().contains("session expired"));
     eventually("the end of the command's child", || !runs());
     cluster.members[0].signal(libc::SIGCONT);
+}
+
+#[test]
+fn a_proxy_without_a_certificate_refuses_flags_of_tls() {
+    for flag in ["--client-crl-file=crl", "--tls-min-version=TLS1.3"] {
+        let mut proxy = std::process::Command::new(env!("CARGO_BIN_EXE_lockstepd"));
+        proxy.args(["grpc-proxy", "start", "--listen-addr=127.0.0.1:0", "--endpoints=127.0.0.1:1", flag]);
+        let mut proxy = process::start(proxy);
+        assert!(!proxy.wait_end().success() && proxy.log().contains("would have no effect"), "{}", proxy.log());
+    }
 }
 
 #[test]

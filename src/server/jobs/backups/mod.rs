@@ -108,7 +108,7 @@ pub struct Backups {
     /// taken.
     asked: Mutex<Option<Instant>>,
     /// All that is known of a folder that cannot be listed.
-    last_taken: Mutex<Option<(Backup, u64)>>,
+    taken: Mutex<Vec<(Backup, u64)>>,
     watchdog: Arc<Watchdog>,
     request_threads: Arc<Semaphore>,
 }
@@ -122,7 +122,7 @@ impl Backups {
             schedule,
             failed: Mutex::default(),
             asked: Mutex::default(),
-            last_taken: Mutex::default(),
+            taken: Mutex::default(),
             watchdog,
             request_threads,
         }
@@ -212,9 +212,10 @@ impl Backups {
     /// The backups of this cluster in this member's folder, each with its size in bytes, oldest first.
     pub fn list(&self) -> Result<Vec<(Backup, u64)>, Error> {
         let dir = &self.schedule.dir;
+        self.taken.lock().retain(|(backup, _)| dir.join(backup.to_string()).try_exists().unwrap_or(true));
         let mut found = match shares::unless_unsupported(list(dir)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Ok(None) => Vec::from_iter(*self.last_taken.lock()),
+            Ok(None) => self.taken.lock().clone(),
             found => found.map(Option::unwrap_or_default).map_err(|source| Error::Io {
                 doing: "reading",
                 path: dir.clone(),
@@ -312,7 +313,7 @@ impl Backups {
         let target = dir.join(backup.to_string());
         fs::rename(path, &target).map_err(io("renaming"))?;
         shares::sync_folder(dir).map_err(|source| Error::Io { doing: "syncing", path: dir.clone(), source })?;
-        *self.last_taken.lock() = Some((backup, bytes));
+        self.taken.lock().push((backup, bytes));
         Ok((backup, bytes))
     }
 
