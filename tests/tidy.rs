@@ -174,7 +174,7 @@ const STATICS: &[&str] = &[
 const MAX_LINES: usize = 1_000;
 const MAX_COLUMNS: usize = 120;
 /// Files that may have lines of any width, because they are generated or because their line breaks matter.
-const ANY_WIDTH: &[&str] = &["proto/src/generated/", "tests/it/ctl/conformance/sessions.rs", "tests/released/a536095/"];
+const ANY_WIDTH: &[&str] = &["proto/src/generated/", "tests/it/ctl/conformance/sessions.rs"];
 const GENERATED: &str = "proto/src/generated/";
 const UNFINISHED: &[&str] = &["todo!(", "unimplemented!(", "#[ignore", "dbg!("];
 /// Texts that no file may contain: directories of a particular machine, and settings that replace the public

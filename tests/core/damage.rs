@@ -216,7 +216,7 @@ fn whatever_meets_damage_makes_it_known_until_it_ends() {
         |open| open.store.view().rows(START, 100).is_err(),
         |open| open.store.view().hash_kv(0).is_err(),
         |open| open.store.view().verify(START, usize::MAX).damaged > 0,
-        |open| transfer::send(&open.store.view(), START, true, &mut Vec::new()).is_err(),
+        |open| transfer::send(&open.store.view(), START, &mut Vec::new()).is_err(),
         |open| open.backend.defragment().is_err(),
     ];
     let known = |open: &Open| (open.store.view().review_damage().is_some(), open.store.view().known_damage());

@@ -237,18 +237,13 @@ fn a_learner_is_ready_with_nine_tenths_of_the_log() {
 #[test]
 fn the_way_of_a_promotion_depends_on_the_release_of_the_leader() {
     use Promotion::{AskReadiness, Forward, Impossible};
-    // What the leader has announced, the ways with and without a token, and whether it may send none itself.
-    let cases = [
-        (0, [Forward, Impossible], false),
-        (Generation::Users as u64, [Forward, Forward], true),
-        (Generation::GuardedPromotions as u64, [AskReadiness, AskReadiness], false),
-    ];
-    for (generation, ways, without_token) in cases {
+    // What the leader has announced, and the ways with and without a token.
+    for (generation, ways) in [(0, [Forward, Impossible]), (Generation::Tenants as u64, [AskReadiness, AskReadiness])] {
         let mut membership = membership("VV");
         membership.announce(&mut store(), 2, &Announcement { generation, asks: false });
         let checks = Checks { leader: 2, ..checks(&membership, "+") };
         assert_eq!([true, false].map(|has_token| checks.promotion(true, has_token)), ways, "{generation}");
-        assert_eq!((checks.promotion(false, false), checks.promotes_without_token()), (Forward, without_token));
+        assert_eq!(checks.promotion(false, false), Forward);
     }
 }
 

@@ -116,9 +116,9 @@ impl Open {
         self.file().chunks(4096).filter(|block| **block != [0; 4096]).count() * 4096
     }
 
-    fn send(&self, from: Revision, packs: bool) -> Vec<u8> {
+    fn send(&self, from: Revision) -> Vec<u8> {
         let mut body = Vec::new();
-        transfer::send(&self.store.view(), from, packs, &mut body).expect("it is readable");
+        transfer::send(&self.store.view(), from, &mut body).expect("it is readable");
         body
     }
 }
@@ -136,10 +136,10 @@ fn receive(mut receiver: Receiver, mut body: &[u8]) -> Result<(), Failure> {
 #[test]
 fn a_resumed_transfer_sends_only_the_rest_and_refuses_another_history() {
     let (sender, disk) = (Open::packed(&[secrets(0, 4_000), Op::Commit]), MemDisk::new());
-    let (whole, mut receiver) = (sender.send(Revision::default(), true), receiver(&disk));
+    let (whole, mut receiver) = (sender.send(Revision::default()), receiver(&disk));
     receiver.read(&mut &whole[..whole.len() * 9 / 10]).expect_err("it breaks off");
-    assert!(sender.send(receiver.wanted(), true).len() < whole.len() / 4);
-    let other = Open::packed(&[secrets(1, 4_000), Op::Commit]).send(receiver.wanted(), true);
+    assert!(sender.send(receiver.wanted()).len() < whole.len() / 4);
+    let other = Open::packed(&[secrets(1, 4_000), Op::Commit]).send(receiver.wanted());
     assert!(matches!(receive(receiver, &other), Err(Failure::Invalid(_))));
     assert_eq!(disk.files(), [""; 0]);
 }
@@ -247,11 +247,11 @@ fn a_view_is_sent_whole_after_a_later_compaction() {
         open.store.compact(open.store.revision()).expect("a compaction");
         (0..steps).for_each(|_| _ = open.store.compact_step(2));
         open.run(&[Op::Commit, secrets(1, 3)]);
-        let (view, expected) = (open.store.view(), open.send(Revision::default(), true));
+        let (view, expected) = (open.store.view(), open.send(Revision::default()));
         open.run(&[secrets(0, 9), Op::Compact, Op::Commit]);
         assert!(view.locate(&key(0), b"", 0, 1).is_err(), "the index has lost the view's revisions");
         let mut body = Vec::new();
-        transfer::send(&view, Revision::default(), true, &mut body).expect("it is readable");
+        transfer::send(&view, Revision::default(), &mut body).expect("it is readable");
         assert!(body == expected, "after {steps} steps");
     }
 }
@@ -269,7 +269,7 @@ fn a_damaged_value_is_found_and_never_served() {
     let view = open.store.view();
     let unreadable = (0..20).filter(|number| view.range(&key(*number), b"", RangeOptions::default()).is_err());
     assert_eq!(Vec::from_iter(unreadable), [7]);
-    assert!(view.hash_kv(0).is_err() && transfer::send(&view, Revision::default(), true, &mut Vec::new()).is_err());
+    assert!(view.hash_kv(0).is_err() && transfer::send(&view, Revision::default(), &mut Vec::new()).is_err());
     let step = Scrub::default().step(&view);
     assert_eq!((step.damaged, step.ends_pass), (1, true));
     assert!(step.error.expect("damage").to_string().contains("\"/registry/kind1/7\""));

@@ -1,6 +1,5 @@
 """The secrets of renderings without a cluster, which a job generates."""
 
-from arrivals import released_chart
 from commands import eventually, refused
 from release import Release
 
@@ -46,24 +45,6 @@ def defaults(release: Release) -> None:
     release.apply(auth=unset)
     assert "--root-password-file" not in release.helm("get", "manifest", "lockstep")
     assert "To close the cluster" in release.helm("get", "notes", "lockstep")
-
-
-def inherited(release: Release) -> None:
-    """The secrets of a rendering of 0.4.0 outlast today's, its pruning, and another key for the password."""
-    with release.step("apply a rendering of 0.4.0", 1):
-        settings = "--set=replicaCount=1,auth.rbac.create=true"
-        objects = release.helm("template", "lockstep", released_chart(release), settings, "--no-hooks")
-        release.kubectl("apply", "-f-", stdin=objects)
-        release.client.password = release.root_password()
-    first = secrets(release)
-    with release.step("apply today's, and then prune", 1):
-        for flags in [[], PRUNE]:
-            apply_and_wait(release, *flags, replicaCount=1, auth=USERS)
-    assert secrets(release) == first
-    assert release.kubectl("get", "secrets", "-o=yaml").count("Prune=false") == 2
-    with release.step("change the password's key", 1):
-        apply_and_wait(release, replicaCount=1, auth={"rbac": {"create": True, "existingSecretPasswordKey": "other"}})
-    assert release.pod(0).secret("lockstep")["other"] == release.client.password
 
 
 def secrets(release: Release) -> list[dict[str, str]]:

@@ -38,7 +38,6 @@ def main() -> int:
     add("scenarios", nargs="*", metavar="SCENARIO", help=f"of {', '.join(SCENARIOS)}; by default all")
     add("--programs", type=path, action="append", default=[], help="a folder to search before PATH; repeatable")
     add("--image", type=path, default=ROOT / "target/lockstep-image.tar", help="the image to test")
-    add("--former-image", type=path, help="the image of 0.3.0, for the former manifest; by default --image")
     add("--etcd", type=path, default=ORACLES / "3.6.18/etcd", help="the store of the control plane")
     jobs = min(5, 2 * len(os.sched_getaffinity(0)))
     add("--jobs", type=int, default=jobs, help="how many scenarios run side by side; they mostly wait")
@@ -70,9 +69,8 @@ def play(args: argparse.Namespace, folder: pathlib.Path) -> int:
         log.unlink()
     network.prepare()
     image = Image(args.image, folder / "image")
-    former = Image(args.former_image, folder / "former") if args.former_image else image
     plane = ControlPlane(folder / "plane", args.etcd, args.out)
-    kubelet = Kubelet(plane, {"localhost/lockstep:0.3.0": former, image.tag: image}, folder / "node", args.out)
+    kubelet = Kubelet(plane, {image.tag: image}, folder / "node", args.out)
 
     def fails(name: str) -> bool:
         release = Release(plane, kubelet, name)

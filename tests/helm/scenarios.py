@@ -11,7 +11,7 @@ from arrivals import bitnami, released, snapshot
 from client import Client
 from commands import eventually, refused, run
 from control_plane import ZONES
-from generated import defaults, generated, inherited
+from generated import defaults, generated
 from quorum import drain, pending, relay, rendered
 from release import ORACLES, PLAIN, ROOT, Release
 from replicas import replicas
@@ -142,12 +142,10 @@ def use_archive(release: Release, settings: dict) -> None:
 
 
 def manifest(release: Release) -> None:
-    """The plain manifest over the released one, as docs/operating/containers.md uses it."""
-    with release.step("apply the manifest of 0.3.0", 3):
-        release.kubectl("apply", "-f", pathlib.Path(__file__).with_name("manifest-0.3.0.yaml"))
-    release.write()
-    with release.step("apply today's", 3):
+    """The plain manifest, as docs/operating/containers.md uses it."""
+    with release.step("apply", 3):
         release.kubectl("apply", "-f", ROOT / "dist/kubernetes/lockstep.yaml")
+    release.write()
     with release.step("scale to 5", 5):
         release.kubectl("scale", "statefulset/lockstep", "--replicas=5")
     for ordinal in [0, 4]:
@@ -268,5 +266,5 @@ def issue(folder: pathlib.Path, name: str, hosts: list[str]) -> tuple[pathlib.Pa
 SCENARIOS: dict[str, Callable[[Release], None]] = {
     it.__name__: it for it in [rollback, archive, manifest, volumes, pending, bitnami, drain, relay, released, rendered,
                                replicas, scaling, survivor, snapshot, secured, ephemeral, generated, majority,
-                               inherited, defaults, values]
+                               defaults, values]
 }

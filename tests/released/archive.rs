@@ -22,11 +22,11 @@ fn check_unbroken(ctl: &Ctl, archive: &str) {
     });
 }
 
-/// Checks that the release's `lockstepctl` restores the state of the cluster, and stops that cluster.
-fn check_restored_by(release: &str, ctl: &Ctl, archive: &str, cluster: &mut Cluster) {
-    let Some(program) = oracle::released(release).map(|server| server.with_file_name("lockstepctl")) else { return };
+/// Checks that the previous release's `lockstepctl` restores the state of the cluster, and stops that cluster.
+fn check_restored_by_previous(ctl: &Ctl, archive: &str, cluster: &mut Cluster) {
+    let Some(program) = oracle::previous().map(|server| server.with_file_name("lockstepctl")) else { return };
     if !program.is_file() {
-        return oracle::missing(&format!("the lockstepctl of {release}"));
+        return oracle::missing("the lockstepctl of the previous release");
     }
     let drilled = ctl.json(&format!("archive drill {archive}"));
     cluster.members.iter_mut().for_each(|member| _ = member.terminate());
@@ -53,38 +53,36 @@ fn a_released_member_continues_its_archive() {
         cluster.set(0, "after", "the upgrade");
         let (ctl, archive) = (Ctl::of(&cluster), format!("{url} --identity {}", key.display()));
         check_unbroken(&ctl, &archive);
-        check_restored_by(release, &ctl, &archive, &mut cluster);
+        check_restored_by_previous(&ctl, &archive, &mut cluster);
     }
 }
 
 #[test]
 fn an_archive_goes_on_through_an_upgrade_and_the_way_back() {
-    for release in ARCHIVING {
-        let Some(old) = oracle::released(release) else { continue };
-        let new = process::lockstepd();
-        let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[]).expect("lockstepd is built");
-        let url = format!("file://{}/archive", cluster.dir().display());
-        for member in &mut cluster.members {
-            member.add_flags(&["--archive-url", &url, "--archive-interval=50ms", "--archive-snapshot-interval=1s"]);
-            member.run_as(&old);
-        }
-        cluster.start_all();
-        let ctl = Ctl::of(&cluster);
-        eventually("a snapshot", || ctl.attempt(&format!("archive verify {url}")));
-        let urls = cluster.members.iter().map(|member| member.client_url()).collect();
-        let writer = Writer::start(Arc::new(parking_lot::Mutex::new(urls)));
-        // Each exchanged member leads, so each build continues what the other one has written.
-        let steps: [(usize, &Path); 5] = [(0, &new), (0, &old), (0, &new), (1, &new), (2, &new)];
-        for (at, program) in steps {
-            cluster.members[at].terminate();
-            cluster.members[at].run_as(program);
-            cluster.members[at].restart();
-            eventually("the member leads", || ctl.attempt(&format!("move-leader {:x}", cluster.member_id(at))));
-            writer.progress();
-            check_unbroken(&ctl, &url);
-        }
-        writer.finish(0);
-        ctl.ok(&format!("archive verify {url}"));
-        check_restored_by(release, &ctl, &url, &mut cluster);
+    let Some(old) = oracle::previous() else { return };
+    let new = process::lockstepd();
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[]).expect("lockstepd is built");
+    let url = format!("file://{}/archive", cluster.dir().display());
+    for member in &mut cluster.members {
+        member.add_flags(&["--archive-url", &url, "--archive-interval=50ms", "--archive-snapshot-interval=1s"]);
+        member.run_as(&old);
     }
+    cluster.start_all();
+    let ctl = Ctl::of(&cluster);
+    eventually("a snapshot", || ctl.attempt(&format!("archive verify {url}")));
+    let urls = cluster.members.iter().map(|member| member.client_url()).collect();
+    let writer = Writer::start(Arc::new(parking_lot::Mutex::new(urls)));
+    // Each exchanged member leads, so each build continues what the other one has written.
+    let steps: [(usize, &Path); 5] = [(0, &new), (0, &old), (0, &new), (1, &new), (2, &new)];
+    for (at, program) in steps {
+        cluster.members[at].terminate();
+        cluster.members[at].run_as(program);
+        cluster.members[at].restart();
+        eventually("the member leads", || ctl.attempt(&format!("move-leader {:x}", cluster.member_id(at))));
+        writer.progress();
+        check_unbroken(&ctl, &url);
+    }
+    writer.finish(0);
+    ctl.ok(&format!("archive verify {url}"));
+    check_restored_by_previous(&ctl, &url, &mut cluster);
 }

@@ -112,7 +112,7 @@ impl Transfers {
         // One snapshot of four is an etcd database, as between different releases.
         let is_read = match index % 4 {
             0 => snapshot::write(&view, &mut body).is_ok(),
-            _ => snapshot::write_store(&view, from, &mut body).is_ok(),
+            _ => lockstep_core::mvcc::transfer::send(&view, from, &mut body).is_ok(),
         };
         message.snapshot.get_or_insert_default().data = Some(body.into());
         is_read

@@ -262,11 +262,6 @@ pub trait Keep {
     /// Returns the value that the new store gets for an entry of a bucket, or `None` to leave out the entry.
     fn entry(&mut self, bucket: Bucket, key: &[u8], value: Bytes) -> Result<Option<Bytes>, String>;
 
-    /// Whether the new store compresses large rows. Releases before 0.3 cannot open it then.
-    fn packs(&self) -> bool {
-        true
-    }
-
     /// Returns additional rows for the new store. They are newer than its other rows, and in the order of their
     /// revisions. Only [`copy`] asks for them.
     fn extra_rows(&mut self) -> Vec<(Revision, Bytes)> {
@@ -316,7 +311,6 @@ pub fn copy(
     keep: &mut impl Keep,
 ) -> Result<Loaded, Error> {
     let mut loader = Loader::create(disk, path)?;
-    loader.set_packing(keep.packs());
     let mut loaded = Loaded { revision: view.rev(), ..Loaded::default() };
     let (mut batch, mut bytes) = (Batch::default(), 0);
     view.for_each_row(&view.survivors_of_compaction()?, |revision, value| {
@@ -387,7 +381,6 @@ pub fn load_etcd(
     keep: &mut impl Keep,
 ) -> Result<Loaded, Error> {
     let mut loader = Loader::create(disk, path)?;
-    loader.set_packing(keep.packs());
     let mut loaded = Loaded::default();
     let mut batch = Batch::default();
     for row in etcd.key_rows()? {

@@ -16,13 +16,9 @@ use lockstep_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest,
 use super::error::EtcdError;
 use super::intervals::Intervals;
 
-/// The maximal nesting depth of txns, including the outermost txn, while a member of the cluster may be unable to
-/// apply deeper ones. Every release can decode txns of this depth from a log entry.
-pub const MAX_TXN_DEPTH: usize = 40;
-/// The maximal nesting depth of txns once every member has announced that it can apply deeper ones
-/// (`Generation::NestedTxns`). The limit comes from the decoder of client requests: it accepts at most 100 levels
-/// of messages in the outermost txn, and each nested txn takes two levels.
-const MAX_DECODED_TXN_DEPTH: usize = 51;
+/// The limit comes from the decoder of client requests: it accepts at most 100 levels of messages in the outermost txn,
+/// and each nested txn takes two levels.
+pub const MAX_TXN_DEPTH: usize = 51;
 
 pub fn range(req: &RangeRequest) -> Result<(), EtcdError> {
     key(&req.key)?;
@@ -67,13 +63,7 @@ pub fn delete_range(req: &DeleteRangeRequest) -> Result<(), EtcdError> {
 /// list may be longer than `max_txn_ops`. In a nested txn, the maximal length is that of the txn around it, minus
 /// the length of the longest list there.
 pub fn txn(req: &TxnRequest, max_txn_ops: usize) -> Result<(), EtcdError> {
-    nested_txn(req, max_txn_ops, false)
-}
-
-/// Checks a txn as [`txn`] does, but allows deeper nesting if `is_read_by_all` is true. The caller passes true if
-/// every member knows [`Generation::NestedTxns`](super::membership::generation::Generation::NestedTxns).
-pub fn nested_txn(req: &TxnRequest, max_txn_ops: usize, is_read_by_all: bool) -> Result<(), EtcdError> {
-    parts(req, max_txn_ops, if is_read_by_all { MAX_DECODED_TXN_DEPTH } else { MAX_TXN_DEPTH })?;
+    parts(req, max_txn_ops, MAX_TXN_DEPTH)?;
     // Run this more expensive check last, because `parts` has limited the number of operations by then.
     writes(&req.success)?;
     writes(&req.failure)?;

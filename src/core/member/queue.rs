@@ -13,7 +13,7 @@
 //! 2. A call deletes the oldest key only if the last write is still its own.
 //! 3. A call that has claimed the oldest key never deletes it, because an earlier call may hold the lock.
 //!
-//! An etcd, or a release before 0.6.0, wins without a claim. Beside such a member, no call deletes the oldest key.
+//! An etcd wins without a claim. Beside such a member, no call deletes the oldest key.
 //!
 //! A txn that enters may be applied after it has timed out. The member applies it like any other, so the call learns
 //! from its [`Attempts`] whether a key is its own. After an error, the call sends a txn without an effect through the

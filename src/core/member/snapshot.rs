@@ -7,7 +7,7 @@
 //! point, `boot` looks at the log: if the log already starts after the snapshot, `boot` completes the replacement,
 //! otherwise it deletes the new file.
 //!
-//! Two Lockstep members need no conversion: see [`write_store`] and [`transfer`].
+//! Two Lockstep members need no conversion: see [`transfer`].
 //!
 //! The leader or the follower may be an etcd. Up to release 3.6, etcd restores the members from the [`v2_store`], which
 //! is sent beside the database. Up to release 3.5, this is also where the keys of the v2 API are.
@@ -20,14 +20,13 @@ use bytes::Bytes;
 
 use super::apply::v2;
 use super::boot::{SNAP_DIR, STORE_PATH};
-use super::membership::generation::Generation;
 use super::membership::{self, Member, Membership};
 use super::raft::SnapshotMeta;
 use crate::interop::etcd;
 use crate::interop::store::{self, Export, For, Keep, Loaded};
 use crate::interop::v2_store::V2Store;
 use crate::interop::{ReadAt, snapshot};
-use crate::mvcc::{self, Backend, Bucket, Loader, Store, View, read, transfer};
+use crate::mvcc::{self, Backend, Bucket, Loader, Store, View, read};
 use crate::ports::disk::{Disk, Open};
 
 const SUFFIX: &str = ".snap.store";
@@ -86,14 +85,6 @@ pub fn discard(disk: &dyn Disk, index: u64) -> io::Result<()> {
 /// Writes a view to `out` as an etcd database, for another member.
 pub fn write(view: &Arc<View>, out: &mut dyn io::Write) -> Result<(), store::Error> {
     Export::new(view.clone(), For::Member)?.write(out).map(drop)
-}
-
-/// Writes a view to `out` as a [`transfer`], for a Lockstep member that has the rows below `from`.
-pub fn write_store(view: &View, from: read::Revision, out: &mut dyn io::Write) -> io::Result<()> {
-    let membership = Membership::load(view).map_err(io::Error::other)?;
-    // A member that has never started, such as a new receiver, is not on its way through an upgrade.
-    let packs = Generation::PackedRows.unknown_to(&membership).all(|member| member.name.is_empty());
-    transfer::send(view, from, packs, out)
 }
 
 /// Completes the store of a [`transfer`] with its entries, at the path where [`install`] expects it.
@@ -190,11 +181,6 @@ struct Contents {
 }
 
 impl Keep for Contents {
-    /// The sender is an etcd or an older release, so this member may still go back.
-    fn packs(&self) -> bool {
-        false
-    }
-
     fn entry(&mut self, bucket: Bucket, key: &[u8], value: Bytes) -> Result<Option<Bytes>, String> {
         match bucket {
             // An etcd keeps what an earlier leader has sent, and does not update it.

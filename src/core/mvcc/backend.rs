@@ -41,7 +41,7 @@ use crate::ports::disk::{Disk, Open};
 use crate::tunable::Tunable;
 
 /// The newest version of the store's format. Files with a newer version are refused. Version 3 has packed rows.
-/// A store keeps an older version as long as its contents allow, so that older releases can open it.
+/// The version is raised by the first contents that need it.
 pub const FORMAT: u32 = 3;
 /// The version of the tables, with and without [`Bucket::V2`].
 const FORMAT_WITH_V2: u32 = 2;

@@ -69,11 +69,6 @@ impl Loader {
         Ok(loader)
     }
 
-    /// Sets whether large rows are compressed, which needs format 3. At first they are not.
-    pub fn set_packing(&mut self, packs: bool) {
-        self.values.packs = packs;
-    }
-
     /// Adds rows, which must arrive in the order of their revisions.
     pub fn rows<'a>(&mut self, rows: impl IntoIterator<Item = (Revision, &'a [u8])>) -> Result<(), Error> {
         let rows: Vec<_> = rows.into_iter().map(|(revision, value)| (row_key(revision), value)).collect();

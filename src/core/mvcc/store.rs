@@ -179,14 +179,13 @@ impl Store {
             index,
             base,
             attachments,
-            packs: false,
+            packs: true,
             sweep_keys: None,
             sweeps: Vec::new(),
         }
     }
 
-    /// Sets whether the next batches may compress large rows. The first such row migrates the file to format 3, which
-    /// releases before 0.3 cannot open. A file of that format needs no permission.
+    /// With `false`, large rows stay in redb's pages, as in the formats 1 and 2. Tests make such stores.
     pub fn set_packing(&mut self, packs: bool) {
         self.packs = packs;
     }

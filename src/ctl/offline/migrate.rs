@@ -333,11 +333,6 @@ struct Add {
 }
 
 impl Keep for Add {
-    /// The member stays in its cluster, which may have older releases.
-    fn packs(&self) -> bool {
-        false
-    }
-
     fn entry(&mut self, _: Bucket, _: &[u8], value: Bytes) -> Result<Option<Bytes>, String> {
         Ok(Some(value))
     }

@@ -77,7 +77,7 @@ impl Namespace {
             return Ok(());
         }
         // The members check the number of operations.
-        check::nested_txn(request, usize::MAX, true)?;
+        check::txn(request, usize::MAX)?;
         self.widen_txn(request);
         Ok(())
     }

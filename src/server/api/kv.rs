@@ -26,7 +26,6 @@ use super::reader::{Reader, TxnAnswer, excess_status, read_from};
 use super::{status, store_status};
 use crate::auth::caller::{Caller, Source};
 use crate::connection::limits::Account;
-use crate::node::releases::all_decode_nested_txns;
 use crate::node::{Clearance, Consistency, Node, Sealed};
 use crate::pool::blocking::run_in_turn;
 use crate::telemetry::metrics::requests;
@@ -224,18 +223,13 @@ impl Kv {
     }
 
     async fn check_nested(&self, asked: &Asked<'_>, request: &pb::TxnRequest) -> Result<(), EtcdError> {
-        let is_read_by_all = Generation::NestedTxns.is_known_to_all(&self.node.membership());
         let (max_ops, bytes, request) = (self.max_txn_ops, request.encoded_len() as u64, request.clone());
-        let check = move || {
-            let checked = check::nested_txn(&request, max_ops, is_read_by_all);
-            (checked, checked.is_err() && !is_read_by_all && check::nested_txn(&request, max_ops, true).is_ok())
-        };
+        let check = move || check::txn(&request, max_ops);
         // The search for duplicate keys passes each put once for each level.
-        let (checked, is_only_deep) = match bytes <= SMALL_BYTES {
+        match bytes <= SMALL_BYTES {
             true => check(),
             false => run_in_turn(asked.share(bytes * 16), check).await.map_err(|_| EtcdError::Stopped)?,
-        };
-        if is_only_deep && all_decode_nested_txns(&self.node).await { Ok(()) } else { checked }
+        }
     }
 
     /// Checks the rights for a write, and only then what it would read.

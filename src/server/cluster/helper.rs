@@ -29,8 +29,6 @@ use crate::pool::blocking::run_blocking;
 use crate::telemetry::{Who, audit};
 
 const MOST_URLS: usize = 16;
-const NO_TICKET: &str = "it gives data only to a member that confirms the request at its peer URL, which release 0.4.0 \
-                         cannot do: upgrade the damaged member, which then repairs itself";
 
 /// The flags that say whom a member helps.
 #[derive(Clone, Debug)]
@@ -127,9 +125,6 @@ impl RepairService {
     async fn sender(&self, request: &HelpRequest) -> Result<Member, Declined> {
         let node = self.node();
         let peer = self.core.recipient(request.from, &node.membership(), &node.raised_alarms())?;
-        if request.ticket.is_none() {
-            return Err(never(self.deny(request, NO_TICKET)));
-        }
         let is_own = |url| node.membership().member(node.member_id).is_some_and(|own| own.peer_urls.contains(url));
         let why = match &request.prove(&node.dialer, &peer.peer_urls).await {
             Ok(to) if is_own(to) => return Ok(peer),
@@ -238,13 +233,9 @@ impl RepairService {
         let dialer = &self.node().dialer;
         let urls = &applicant.peer_urls[..applicant.peer_urls.len().min(MOST_URLS)];
         applicant.check_presence(&listen_to(dialer, urls).await)?;
-        // Anybody can read the nonce there. But an applicant of release 0.4.0 has no other proof.
-        match request.prove(dialer, urls).await {
-            Ok(_) | Err(Unproven::EarlierRelease) => Ok(()),
-            Err(why) => {
-                Err(self.deny(request, format!("the request is not confirmed at this member's peer URLs: {why}")))
-            }
-        }
+        // Anybody can read the nonce there.
+        let deny = |why| self.deny(request, format!("the request is not confirmed at this member's peer URLs: {why}"));
+        request.prove(dialer, urls).await.map(drop).map_err(deny)
     }
 }
 

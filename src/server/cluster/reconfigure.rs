@@ -133,9 +133,6 @@ impl Reconfigure {
 
     /// Checks that a request for a promotion at the peer port has a token of `root`, if authentication is enabled.
     pub async fn admit_peer(&self, token: Option<&[u8]>) -> Result<(), EtcdError> {
-        if token.is_none() && self.check(|checks| checks.promotes_without_token()) {
-            return Ok(());
-        }
         let token = token.and_then(|token| HeaderValue::from_bytes(token).ok());
         let headers = HeaderMap::from_iter(token.map(|token| (header::AUTHORIZATION, token)));
         let caller = self.node.identify(&ClientAt(&headers, None, "/members/promote")).await?;

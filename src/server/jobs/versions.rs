@@ -56,7 +56,7 @@ pub(crate) async fn publish_when_asked(node: Arc<Node>, name: String, client_url
         let (wanted, announced) = (generation_to_announce(&node).await, announced(&node));
         let generation = wanted.unwrap_or(announced);
         // The snapshot of an etcd has no announcements.
-        let is_forgotten = Generation::NestedTxns.unknown_to(&node.membership()).any(|it| it.id == node.member_id);
+        let is_forgotten = Generation::Lockstep.unknown_to(&node.membership()).any(|it| it.id == node.member_id);
         if is_asked || generation != announced || is_forgotten && wanted.is_some() {
             publish_as(&node, &name, &client_urls, generation, false).await;
         }

@@ -1,10 +1,7 @@
-//! Finds out what the members run that have not announced a [`Generation`] of log entries. These are etcds, or early
-//! releases of Lockstep.
+//! Finds out which etcd the members run that have not announced a [`Generation`] of log entries.
 //!
-//! An etcd announces nothing, but applies changes of users, and txns of any depth. An early Lockstep does not, although
-//! it reports the version of an etcd. So these members are asked when a client's request depends on it. With
-//! authentication enabled, an etcd must also decide about permissions as this release does, or the members' data would
-//! diverge.
+//! An etcd announces nothing, but applies changes of users. With authentication enabled, it must also decide about
+//! permissions as this release does, or the members' data would diverge.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,18 +26,10 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between two looks at the members that have not announced anything.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The program of a member that has not announced anything.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Program {
-    /// An etcd of this release.
-    Etcd(String),
-    EarlyLockstep,
-}
-
-/// What each member ran when it last answered. A member that does not answer is most likely stopped for a short time,
-/// and users can still be changed.
+/// The release that each etcd ran when it last answered. A member that does not answer is most likely stopped for a
+/// short time, and users can still be changed.
 #[derive(Debug, Default)]
-pub(crate) struct Programs(Mutex<BTreeMap<u64, Program>>);
+pub(crate) struct Programs(Mutex<BTreeMap<u64, String>>);
 
 impl Proposer for Node {
     fn alarm_refusal(&self, command: Command<'_>) -> Option<EtcdError> {
@@ -64,7 +53,7 @@ impl Proposer for Node {
 /// that does not answer.
 pub(crate) async fn generation_to_announce(node: &Node) -> Option<Generation> {
     let membership = node.membership();
-    let etcds = Generation::NestedTxns.unknown_to_running(&membership).filter(|member| member.id != node.member_id);
+    let etcds = Generation::Lockstep.unknown_to_running(&membership).filter(|member| member.id != node.member_id);
     generation_beside(node.peers(), etcds.map(|etcd| &etcd.peer_urls).collect()).await
 }
 
@@ -75,11 +64,23 @@ pub(crate) async fn follow_etcds(peers: Peers<'_>, booted: &mut Booted, remotes:
     if membership.members().any(|member| membership.has_announced(member.id)) {
         return;
     }
-    let known = Generation::NestedTxns.unknown_to_running(&membership).filter(|member| member.id != booted.member_id);
+    let known = Generation::Lockstep.unknown_to_running(&membership).filter(|member| member.id != booted.member_id);
     let started = known.map(|member| &member.peer_urls).chain(remotes.iter().map(|remote| &remote.peer_urls)).collect();
     if generation_beside(peers, started).await == Some(Generation::Tenants) {
         booted.applier.follow_older_etcds();
     }
+}
+
+/// Refuses to start beside a release before the previous one. Asks the members that may have run one.
+pub(crate) async fn refuse_older(
+    peers: Peers<'_>,
+    booted: &Booted,
+    remotes: &[peer::RemoteMember],
+) -> Result<(), String> {
+    let known = Generation::PREVIOUS.unknown_to_running(booted.applier.membership());
+    let known = known.filter(|member| member.id != booted.member_id).map(|member| &member.peer_urls);
+    let urls = Vec::from_iter(known.chain(remotes.iter().map(|remote| &remote.peer_urls)).flatten());
+    peers.refuse_older(urls.into_iter(), ASK_TIMEOUT).await
 }
 
 async fn generation_beside(peers: Peers<'_>, etcds: Vec<&Vec<String>>) -> Option<Generation> {
@@ -97,23 +98,15 @@ async fn generation_beside(peers: Peers<'_>, etcds: Vec<&Vec<String>>) -> Option
 /// Checks that every member can apply changes of users, and decides about permissions as this one does. The error
 /// names the others.
 pub(crate) async fn check_knows_users(node: &Node) -> Result<(), String> {
-    let (mut early, mut silent, mut old) = (Vec::new(), Vec::new(), Vec::new());
-    for (member, program) in ask_programs(node, Generation::Users).await {
+    let (mut silent, mut old) = (Vec::new(), Vec::new());
+    for (member, program) in ask_programs(node).await {
         match program {
-            Some(Program::Etcd(release)) if Release::of(&release).check_txn_rights().is_ok() => {}
-            Some(Program::Etcd(release)) => old.push(format!("{} (etcd {release})", member.shown())),
-            Some(Program::EarlyLockstep) => early.push(member.shown()),
+            Some(release) if Release::of(&release).check_txn_rights().is_ok() => {}
+            Some(release) => old.push(format!("{} (etcd {release})", member.shown())),
             // A member that has never run is in the position of one that is added after the change.
             None if member.client_urls.is_empty() => {}
             None => silent.push(member.shown()),
         }
-    }
-    if !early.is_empty() {
-        return Err(format!(
-            "lockstep: these members run a release that knows no users, or have not started yet: {}; upgrade them \
-             first",
-            early.join(", ")
-        ));
     }
     if !old.is_empty() {
         return Err(format!(
@@ -124,30 +117,24 @@ pub(crate) async fn check_knows_users(node: &Node) -> Result<(), String> {
     }
     if !silent.is_empty() {
         return Err(format!(
-            "lockstep: these members do not answer, and may run a release that knows no users: {}; start them \
-             first",
+            "lockstep: these members do not answer, and may run an etcd that decides differently about \
+             permissions: {}; start them first",
             silent.join(", ")
         ));
     }
     Ok(())
 }
 
-/// Whether every member can decode txns that are nested more deeply than
-/// [`MAX_TXN_DEPTH`](lockstep_core::member::check::MAX_TXN_DEPTH).
-pub(crate) async fn all_decode_nested_txns(node: &Node) -> bool {
-    let asked = ask_programs(node, Generation::NestedTxns).await;
-    asked.iter().all(|(_, program)| matches!(program, Some(Program::Etcd(_))))
-}
-
-/// The members that have not announced this generation, and what they run, if that is known.
-async fn ask_programs(node: &Node, generation: Generation) -> Vec<(Member, Option<Program>)> {
+/// The members that have announced nothing, and the release of their etcd, if that is known.
+async fn ask_programs(node: &Node) -> Vec<(Member, Option<String>)> {
     let membership = node.membership();
-    let others = generation.unknown_to(&membership).filter(|member| member.id != node.member_id);
+    let others = Generation::Lockstep.unknown_to(&membership).filter(|member| member.id != node.member_id);
     let others: Vec<Member> = others.cloned().collect();
-    let asking = others.iter().map(|member| ask_program(node.peers(), member));
+    let asking =
+        others.iter().map(async |member| Some(node.peers().version(&member.peer_urls, ASK_TIMEOUT).await.ok()?.server));
     let answers = futures_util::future::join_all(asking).await;
     let mut known = node.programs.0.lock();
-    let remember = |(member, answer): (Member, Option<Program>)| {
+    let remember = |(member, answer): (Member, Option<String>)| {
         if let Some(program) = &answer {
             known.insert(member.id, program.clone());
         }
@@ -169,9 +156,9 @@ pub(crate) async fn look_after(node: Arc<Node>, exit: Fatal) {
         }
         let (auth, membership) = (node.auth(), node.membership());
         let is_unknown = |member: &Member| !node.programs.0.lock().contains_key(&member.id);
-        let mut started = Generation::Users.unknown_to(&membership).filter(|member| !member.client_urls.is_empty());
+        let mut started = Generation::Lockstep.unknown_to(&membership).filter(|member| !member.client_urls.is_empty());
         if started.any(|member| member.id != node.member_id && is_unknown(member)) {
-            ask_programs(&node, Generation::Users).await;
+            ask_programs(&node).await;
         }
         if !was_enabled && let Err(error) = check_permissions(node.peers(), node.member_id, &auth, &membership).await {
             return exit(error);
@@ -205,13 +192,6 @@ pub(crate) async fn check_permissions(
         }
     };
     // Before its first announcement, this member is among those without it.
-    let others = Generation::Users.unknown_to(membership).filter(|member| member.id != own_id);
+    let others = Generation::Lockstep.unknown_to(membership).filter(|member| member.id != own_id);
     futures_util::future::try_join_all(others.cloned().map(ask)).await.map(drop)
-}
-
-async fn ask_program(peers: Peers<'_>, member: &Member) -> Option<Program> {
-    let urls = peers.urls(&member.peer_urls, "the version", ASK_TIMEOUT).await;
-    let versions = peer::get_version(peers.dialer, &urls, ASK_TIMEOUT).await.ok()?;
-    let is_etcd = peer::has_downgrades(peers.dialer, &urls, ASK_TIMEOUT).await?;
-    Some(if is_etcd { Program::Etcd(versions.server) } else { Program::EarlyLockstep })
 }

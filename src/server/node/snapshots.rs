@@ -54,7 +54,7 @@ impl Snapshots {
         stream(move |out| {
             let started = Instant::now();
             match from {
-                Some(from) => snapshot::write_store(&view, from, out)?,
+                Some(from) => lockstep_core::mvcc::transfer::send(&view, from, out)?,
                 None => snapshot::write(&view, out).map_err(io::Error::other)?,
             }
             out.flush().inspect(|()| metrics.snapshot_seconds.observe(started.elapsed().as_secs_f64()))

@@ -166,7 +166,7 @@ impl Node {
     }
 
     async fn v2_entry(&self, mut request: V2Request) -> Result<InternalRaftRequest, Error> {
-        let old = Vec::from_iter(Generation::V2Keys.unknown_to_running(&self.membership()).map(|m| m.shown()));
+        let old = Vec::from_iter(Generation::Lockstep.unknown_to_running(&self.membership()).map(|m| m.shown()));
         if !old.is_empty() {
             return Err(cluster_error(format!(
                 "lockstep: these members run a release that does not know the v2 API: {}; upgrade them first",

@@ -28,7 +28,6 @@ use super::kept::Kept;
 
 /// The size limit of the responses that `read_body` reads.
 const MAX_ANSWER_BYTES: usize = 1024 * 1024;
-const DOWNGRADE_ENABLED: &str = "/downgrade/enabled";
 
 /// The members of a running cluster, as reported by one of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,21 +104,6 @@ pub(super) async fn ask_version(
 ) -> Result<Versions, ClusterError> {
     let parse = |_: &HeaderMap, body: &[u8]| serde_json::from_slice(body).map_err(|e| e.to_string());
     Ok(ask(dialer, kept, urls, "the version", "/version", limit, parse).await?.0)
-}
-
-/// Whether the member with these peer URLs is an etcd, and not an early release of Lockstep that reports an etcd's
-/// version. Every etcd since 3.5 has this page, and asks the other members for it when it joins. Returns `None` if the
-/// member does not answer.
-pub async fn has_downgrades(dialer: &Dialer, urls: &[String], limit: Duration) -> Option<bool> {
-    for url in urls {
-        let Ok(url) = url.parse::<PeerUrl>() else { continue };
-        match get(dialer, &url, DOWNGRADE_ENABLED, limit).await {
-            Ok(_) => return Some(true),
-            Err(RequestError::Refused { status: StatusCode::NOT_FOUND, .. }) => return Some(false),
-            Err(_) => {}
-        }
-    }
-    None
 }
 
 async fn ask<T>(

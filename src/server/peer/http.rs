@@ -336,6 +336,12 @@ fn open_stream(
     if text(headers, &X_RAFT_TO) != Some(&shared.identity.member()) {
         return Err(refuse(StatusCode::PRECONDITION_FAILED, "to field mismatch", from));
     }
+    if peer.is_older.load(Ordering::Relaxed) {
+        return Err(Box::new(Answer::refuse(
+            StatusCode::PRECONDITION_FAILED,
+            &format!("the caller {}", super::older::REFUSAL),
+        )));
+    }
     peer.questions.connected(headers);
     peer.set_release(release(headers, &X_SERVER_VERSION));
     let stream = StreamBody::attach(shared.clone(), peer.clone(), kind, relay::is_offered(headers));

@@ -5,7 +5,7 @@
 //! connection counts only while a new one would do the same:
 //!
 //! * The TLS files of both members are those of its handshake, and none of their certificates has expired since. The
-//!   peer confirms that in each response. etcd and earlier releases do not, and get a new connection for each request.
+//!   peer confirms that in each response. An etcd does not, and gets a new connection for each request.
 //!   So does a peer behind a proxy that has a certificate of its own.
 //! * The peer's name still has the connection's address.
 //! * The answer comes about as fast as it did with the dial.
@@ -29,7 +29,7 @@ use super::conn::{PeerUrl, answer_limit};
 
 /// In a request: the caller wants to keep the connection, at whose other end it has seen a certificate with this serial
 /// number. In a response: the handshake is still current.
-const X_KEEP: HeaderName = HeaderName::from_static("x-lockstep-keep");
+pub(super) const X_KEEP: HeaderName = HeaderName::from_static("x-lockstep-keep");
 /// What an answer on a kept connection may take beyond the first one with its dial.
 const MARGIN: Duration = Duration::from_millis(100);
 const MOST_AGE: Duration = Duration::from_secs(60);
@@ -100,9 +100,13 @@ impl Handshake {
     }
 }
 
+/// The header that asks whether this connection may be kept.
+pub(super) fn question(link: &Link) -> HeaderMap {
+    HeaderMap::from_iter(HeaderValue::from_str(&link.serial).map(|serial| (X_KEEP, serial)))
+}
+
 async fn ask(link: &mut Link, path: &str) -> Result<(HeaderMap, Bytes), RequestError> {
-    let headers = HeaderMap::from_iter(HeaderValue::from_str(&link.serial).map(|serial| (X_KEEP, serial)));
-    link.get(path, headers).await
+    link.get(path, question(link)).await
 }
 
 async fn ask_again(link: &mut Link, dialer: &Dialer, url: &PeerUrl, path: &str) -> Option<(HeaderMap, Bytes)> {

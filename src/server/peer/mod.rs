@@ -13,6 +13,7 @@
 //! identity     headers, versions, cluster id                   status    active or not, and since when
 //! conn         the connections to peers                        border    refuses members of other histories
 //! stream_body  writes an outbox into its connection
+//! older        refuses releases before the previous one
 //! kept         the connections of periodic requests
 //! hash         the hash of a member's history, for its peers
 //! log_sample   a follower compares its log with the leader's
@@ -65,6 +66,7 @@ mod kept;
 mod lease;
 mod lease_messages;
 mod log_sample;
+mod older;
 mod outbox;
 mod own;
 mod pipeline;
@@ -103,9 +105,7 @@ use tokio::sync::{Semaphore, watch};
 use tracing::{info, warn};
 
 pub(crate) use self::border::is_stranger;
-pub use self::client::{
-    ClusterError, RemoteCluster, RemoteMember, Versions, get_cluster_from_peers, get_version, has_downgrades,
-};
+pub use self::client::{ClusterError, RemoteCluster, RemoteMember, Versions, get_cluster_from_peers, get_version};
 pub use self::conn::{PeerUrl, UrlError};
 pub(crate) use self::conn::{dial_limit, refuses_connections, with_default_limit};
 pub use self::hash::{HashError, HashFuture, PeerHash, get_hash_kv};
@@ -492,7 +492,7 @@ impl Shared {
                     continue;
                 };
                 let destination = Envelope::read(&message).map_or(peer.id(), |envelope| envelope.destination);
-                if peer.push(message) == Sent::Dropped {
+                if peer.is_older.load(Ordering::Relaxed) || peer.push(message) == Sent::Dropped {
                     failed.push((destination, snapshot));
                 }
             }
@@ -562,7 +562,9 @@ impl Shared {
         if self.handler.is_removed(from) {
             return Err(Refusal::Removed);
         }
-        let is_known = self.peers.read().get(&from).inspect(|peer| peer.count_received(message)).is_some();
+        let is_older = |peer: &Remote| peer.is_older.load(Ordering::Relaxed);
+        let is_known =
+            self.peers.read().get(&from).inspect(|it| it.count_received(message)).is_some_and(|it| !is_older(it));
         if !ourselves && !is_known {
             return Err(Refusal::Unknown);
         }

@@ -14,11 +14,11 @@ use lockstep_core::member::repair::DOCTOR;
 use lockstep_host::net::dialer::Dialer;
 use tracing::warn;
 
-use super::border;
 use super::client::{ClusterError, RequestError, Versions, ask_version, get_over};
 use super::conn::PeerUrl;
 use super::identity::{X_ETCD_CLUSTER_ID, parse_hex, text};
 use super::kept::Kept;
+use super::{border, older};
 
 /// How a member reaches the other members of its cluster.
 #[derive(Clone, Copy)]
@@ -64,6 +64,18 @@ impl<'a> Peers<'a> {
             return Err(ClusterError::NoAnswer { what: "the version", urls: urls.join(","), last });
         }
         ask_version(self.dialer, self.kept, &own, limit).await
+    }
+
+    /// Fails if a member of this cluster runs an [older release](older) at one of these URLs.
+    pub(crate) async fn refuse_older(self, urls: impl Iterator<Item = &String>, limit: Duration) -> Result<(), String> {
+        let ask = async |url: &String| {
+            let Ok(parsed) = url.parse() else { return Ok(()) };
+            match older::answers_at(self.dialer, &parsed, limit).await && self.check(url, limit).await.is_ok() {
+                true => Err(format!("the member at {url} {}", older::REFUSAL)),
+                false => Ok(()),
+            }
+        };
+        join_all(urls.map(ask)).await.into_iter().collect()
     }
 
     /// Whether a member of this cluster answers at this URL. Fails if what listens there shows that the settings do not

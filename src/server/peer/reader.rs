@@ -23,10 +23,11 @@ use super::identity::{X_RAFT_TO, hex_value};
 use super::lease_messages::{self, X_LEASES};
 use super::outbox::StreamKind;
 use super::remote::Remote;
-use super::{READ_TIMEOUT, Refusal, Shared};
+use super::{READ_TIMEOUT, Refusal, Shared, kept, older};
 
 /// The minimum time between two dials of the same stream, as in etcd.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
+const OLDER_LIMIT: Duration = Duration::from_secs(1);
 
 /// Why a stream ended.
 #[derive(Debug, thiserror::Error)]
@@ -102,6 +103,7 @@ async fn dial(shared: &Shared, peer: &Remote, kind: StreamKind) -> Result<(Link,
     let url = peer.urls.pick().ok_or(RequestError::NoUrl)?;
     let opened = exchange(&shared.dialer, &url, READ_TIMEOUT, |mut link| async move {
         let mut headers = shared.headers_for(peer.id());
+        headers.extend(kept::question(&link));
         headers.insert(X_RAFT_TO, hex_value(peer.id()));
         headers.insert(X_LEASES, 1.into());
         shared.offer_relay(&mut headers);
@@ -112,9 +114,18 @@ async fn dial(shared: &Shared, peer: &Remote, kind: StreamKind) -> Result<(Link,
         if status != StatusCode::OK {
             return Err(RequestError::refused(status, &read_body(response).await?));
         }
-        Ok((link, response.into_body()))
+        Ok((link, response))
     });
-    opened.await.inspect_err(|_| peer.urls.unreachable(&url))
+    let (link, response) = opened.await.inspect_err(|_| peer.urls.unreachable(&url))?;
+    // That header spares the supported releases two requests.
+    let is_older =
+        !response.headers().contains_key(kept::X_KEEP) && older::answers_at(&shared.dialer, &url, OLDER_LIMIT).await;
+    peer.is_older.store(is_older, Ordering::Relaxed);
+    if is_older {
+        peer.close_streams();
+        return Err(RequestError::Incompatible(format!("the peer {}", older::REFUSAL)));
+    }
+    Ok((link, response.into_body()))
 }
 
 /// Reads messages until the stream ends, and returns why it ended.

@@ -101,6 +101,8 @@ pub(super) struct Remote {
     id: u64,
     local: String,
     streams: AtomicBool,
+    /// The last dial has found an [older release](super::older). Nothing is exchanged with it.
+    pub is_older: AtomicBool,
     pub urls: UrlPicker,
     pub status: PeerStatus,
     pub counters: Counters,
@@ -151,6 +153,7 @@ impl Remote {
             id,
             local: shared.identity.member(),
             streams: AtomicBool::new(false),
+            is_older: AtomicBool::new(false),
             urls: UrlPicker::default(),
             status: PeerStatus::new(hex(id)),
             counters: Counters::default(),

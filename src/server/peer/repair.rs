@@ -53,7 +53,6 @@ const REPORT_PATH: &str = "/lockstep/repair/links";
 const LOG_END_PATH: &str = "/lockstep/repair/end";
 const BID_PATH: &str = "/lockstep/repair/bid";
 const PRESENCE_PATH: &str = "/lockstep/repair/presence";
-/// Release 0.4.0 is recognised by this answer to a ticket.
 const WAITS: &str = "it has no sound data, and waits for other members";
 const MOST_QUESTION_BYTES: usize = 256 << 10;
 const MOST_VISITORS: usize = 64;
@@ -65,7 +64,6 @@ pub(crate) struct HelpRequest {
     pub help: Help,
     /// The ID that the sender claims in this cluster.
     pub from: Option<u64>,
-    /// Release 0.4.0 sends none.
     pub ticket: Option<HeaderValue>,
     pub remote: String,
     pub body: Bytes,

@@ -330,6 +330,7 @@ async fn check_peers(config: &Config, dialer: &Dialer, (booted, remotes): &mut S
         history: booted.applier.membership().history(),
         kept: None,
     };
+    releases::refuse_older(peers, booted, remotes).await?;
     if !booted.is_new {
         check_releases(peers, booted).await?;
         let (auth, membership) = (booted.applier.auth(), booted.applier.membership());

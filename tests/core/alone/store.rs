@@ -316,7 +316,7 @@ impl Store {
         }
         self.seal();
         let (view, mut body, breaks) = (self.view(), Vec::new(), random.permille(550));
-        transfer::send(&view, transfer.receiver.wanted(), self.packs, &mut body).expect("a sound store");
+        transfer::send(&view, transfer.receiver.wanted(), &mut body).expect("a sound store");
         match breaks {
             true if random.permille(300) => *body.last_mut().expect("a frame") ^= 1,
             true => body.truncate(random.below(body.len() as u64) as usize),

@@ -63,7 +63,7 @@ fn calls_that_fail_in_an_outage_leave_no_key() {
 /// The first call's member is paused while the client wins at another member, and is then stopped.
 #[test]
 fn a_late_clean_up_spares_the_key_of_a_repeated_call() {
-    for program in [Kind::Lockstepd.program(), oracle::released("2a616041")].into_iter().flatten() {
+    for program in [Kind::Lockstepd.program(), oracle::previous()].into_iter().flatten() {
         let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[STEADY]).expect("lockstepd is built");
         cluster.members[0].run_as(&program);
         cluster.start_all();

@@ -137,18 +137,3 @@ fn a_replica_serves_beside_an_etcd_and_says_that_it_takes_a_place() {
     let add = MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:1".into()], is_learner: true };
     assert!(cluster.client(at).member_add(add).expect_err("the etcd's limit").message().contains("too many learner"));
 }
-
-#[test]
-fn an_upgraded_voter_learns_the_role_of_a_replica() {
-    let Some(released) = oracle::released("a6aaed5c") else { return };
-    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[]).expect("lockstepd is built");
-    cluster.members[0].run_as(&released);
-    cluster.members[0].restart();
-    let at = start_replica(&mut cluster, &[]);
-    cluster.set(at, "a", "1");
-    cluster.members[0].terminate();
-    cluster.members[0].run_as(&process::lockstepd());
-    cluster.members[0].restart();
-    add_learner(&mut cluster, &[]);
-    assert_eq!(learners(&cluster).len(), 2);
-}

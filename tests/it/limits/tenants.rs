@@ -142,20 +142,6 @@ fn tenants_survive_a_restore_and_etcd_takes_their_data() {
 }
 
 #[test]
-fn no_tenant_is_added_while_a_member_runs_an_earlier_release() {
-    let Some(released) = oracle::released("6714f38") else { return };
-    let mut cluster = Cluster::prepare(Kind::Lockstepd, 2, &[]).expect("lockstepd is built");
-    cluster.members[1].run_as(&released);
-    cluster.members.iter_mut().for_each(|member| member.spawn());
-    cluster.members.iter_mut().for_each(|member| member.wait_ready());
-    let ctl = Ctl::within(cluster.dir()).with("ETCDCTL_ENDPOINTS", &cluster.members[0].client_url());
-    assert!(ctl.fails("tenant add a --prefix a", "upgrade them first").contains("m1"));
-    cluster.members[1].run_as(&process::lockstepd());
-    cluster.members[1].restart();
-    ctl.ok("tenant add a --prefix a");
-}
-
-#[test]
 fn du_shows_the_same_tree_for_a_cluster_and_its_snapshot() {
     let (_cluster, ctl) = start(1);
     for key in ["/registry/minions/a", "/registry/minions/b", "/registry/pods/a", "/\x1b[2J/a", "loose", "/gone/a"] {

@@ -69,7 +69,7 @@ fn no_etcd_starts_beside_the_log() {
 
 #[test]
 fn the_last_release_converts_opens_and_exports_a_fenced_directory() {
-    let (Some(released), Some(etcd)) = (oracle::released("a6aaed5c"), ETCD.program()) else { return };
+    let (Some(released), Some(etcd)) = (oracle::previous(), ETCD.program()) else { return };
     let (mut cluster, ctl) = (stopped_etcd().expect("it is installed"), released.with_file_name("lockstepctl"));
     shell(&cluster, &format!("{} import --from-etcd m0.etcd --data-dir m0.etcd", ctl.display()));
     serve(&mut cluster, &lockstepd());

@@ -359,23 +359,15 @@ fn a_lost_answer_of_a_survivor_does_not_end_its_connection() {
 
 #[test]
 fn a_learner_that_remembers_its_leader_can_be_the_survivor() {
-    for earlier in [None].into_iter().chain(oracle::released_case("00751aa").map(Some)) {
-        let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[]).expect("lockstepd is built");
-        earlier.iter().for_each(|program| cluster.members[0].run_as(program));
-        cluster.start_all();
-        let learner = add_learner(&mut cluster, &[]);
-        let ctl = at(&cluster, learner);
-        ctl.fails("cluster recover --yes", "the quorum is not lost");
-        cluster.members[0].kill();
-        if earlier.is_some() {
-            ctl.fails("cluster recover --yes", "restart it, and run the command again");
-            cluster.members[learner].kill();
-            cluster.members[learner].spawn();
-        }
-        wait_for_no_leader(&cluster, learner);
-        assert!(ctl.ok("cluster recover --yes").contains("m1 is a cluster of its own"));
-        assert_eq!(ctl.ok("get a"), "a\n1\n");
-    }
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[]).expect("lockstepd is built");
+    cluster.start_all();
+    let learner = add_learner(&mut cluster, &[]);
+    let ctl = at(&cluster, learner);
+    ctl.fails("cluster recover --yes", "the quorum is not lost");
+    cluster.members[0].kill();
+    wait_for_no_leader(&cluster, learner);
+    assert!(ctl.ok("cluster recover --yes").contains("m1 is a cluster of its own"));
+    assert_eq!(ctl.ok("get a"), "a\n1\n");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use lockstep::proto::etcdserverpb::{
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
-use crate::util::oracle::{Etcd, released};
+use crate::util::oracle::{Etcd, previous};
 use crate::util::request::{get, put, watch_of};
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -183,7 +183,7 @@ fn a_forced_survivor_skips_what_it_has_missed() {
 
 #[test]
 fn a_restored_cluster_with_the_previous_release_works_and_skips_nothing_later() {
-    let Some(previous) = released("2a616041") else { return };
+    let Some(previous) = previous() else { return };
     let (mut cluster, _) = former(2);
     (0..2).for_each(|i| restore(&cluster, i, ""));
     cluster.members[1].run_as(&previous);

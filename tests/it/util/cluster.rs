@@ -298,10 +298,6 @@ impl Member {
     /// Makes the next start run this program, with the same flags, ports and data directory as before.
     pub fn run_as(&mut self, program: &Path) {
         self.program = program.to_owned();
-        // The first release has no users, and refuses this flag.
-        if program.ends_with("a536095/lockstepd") {
-            self.args.retain(|arg| !arg.starts_with("--bcrypt-cost"));
-        }
     }
 
     /// Whether the next start runs the program of `kind`.

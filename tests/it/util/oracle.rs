@@ -5,8 +5,7 @@
 
 use std::path::PathBuf;
 
-use super::skip::{not_in_first_tier, skip, soak_only};
-use super::soak::is_soak;
+use super::skip::{not_in_first_tier, skip};
 
 /// The commits of the releases, oldest first.
 pub const RELEASES: &[&str] = &["a536095", "6714f38", "00751aa", "a6aaed5c", "180c050d", "2a616041"];
@@ -92,22 +91,9 @@ fn oracles() -> PathBuf {
     }
 }
 
-/// Only a soak runs the releases between the oldest and the newest, because each takes minutes to build.
-fn is_due(commit: &str) -> bool {
-    is_soak() || [RELEASES.first(), RELEASES.last()].contains(&Some(&commit))
-}
-
-/// Like [`released`], for one of a test's cases: a case that only a soak runs is not reported as a skip.
-pub fn released_case(commit: &str) -> Option<PathBuf> {
-    is_due(commit).then(|| released(commit))?
-}
-
-/// The path of the `lockstepd` of a released commit. If the program is missing, or if only a soak runs that release,
-/// reports a skip and returns `None`.
-pub fn released(commit: &str) -> Option<PathBuf> {
-    if !is_due(commit) {
-        soak_only()?;
-    }
+/// The path of the previous release's `lockstepd`. If the program is missing, reports a skip and returns `None`.
+pub fn previous() -> Option<PathBuf> {
+    let commit = RELEASES.last()?;
     let path = oracles().join(commit).join("lockstepd");
     if path.is_file() {
         return Some(path);

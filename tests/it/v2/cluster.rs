@@ -21,11 +21,6 @@ fn set_v2_key(cluster: &Cluster, i: usize, key: &str, value: &str) -> Response {
     })
 }
 
-/// Whether the release a536095 accepts this flag.
-fn is_released(flag: &str) -> bool {
-    flag != "--enable-v2" && !flag.starts_with("--bcrypt-cost")
-}
-
 fn all(cluster: &Cluster, i: usize) -> (u64, String) {
     let url = cluster.members[i].client_url();
     let all = eventually("a quorum read", || {
@@ -93,61 +88,6 @@ fn any_member_answers_and_a_slow_one_receives_the_tree_in_a_snapshot() {
     let history = format!("/v2/keys/late?wait=true&waitIndex={}", expected.0 - 200);
     let events = [0, 2].map(|i: usize| ask(&three.members[i].client_url(), "GET", &history, "").body);
     assert_eq!(events[0], events[1]);
-}
-
-/// The keys are in a table that only this release knows. Without it, the released build can go on with the store.
-#[test]
-fn only_a_store_with_keys_is_closed_to_earlier_releases() {
-    let Some(released) = oracle::released("a536095") else { return };
-    let ours = Kind::Lockstepd.program().expect("lockstepd is built");
-    let mut one = cluster(1, &[]);
-    let member = &mut one.members[0];
-    assert_eq!(ask(&member.client_url(), "GET", "/v2/keys", "").status, 200);
-    member.terminate();
-    member.args_mut().retain(|flag| is_released(flag));
-    member.run_as(&released);
-    member.restart();
-    member.terminate();
-    member.args_mut().push("--enable-v2".to_owned());
-    member.run_as(&ours);
-    member.restart();
-    set_v2_key(&one, 0, "a", "the-first-value");
-    let member = &mut one.members[0];
-    member.terminate();
-    member.args_mut().retain(|flag| is_released(flag));
-    member.run_as(&released);
-    member.spawn();
-    assert!(!member.wait_end().success());
-    assert!(member.log().contains("has format 2"), "{}", member.log());
-}
-
-/// An earlier release would stop at an entry of the v2 API. So there are none while such a member is in the cluster.
-#[test]
-fn nothing_is_written_while_a_member_runs_an_earlier_release() {
-    let Some(released) = oracle::released("a536095") else { return };
-    let ours = Kind::Lockstepd.program().expect("lockstepd is built");
-    let mut two = cluster(2, &[]);
-    let old = &mut two.members[1];
-    old.terminate();
-    old.args_mut().retain(|flag| is_released(flag));
-    old.run_as(&released);
-    let announcements = |log: String| log.matches("published local member to cluster through raft").count();
-    let before = announcements(old.log());
-    old.restart();
-    eventually("the member announces its release", || announcements(old.log()) != before);
-    let url = two.members[0].client_url();
-    // After a quorum read, this member knows which release the other one runs.
-    for _ in 0..2 {
-        let read = ask_until(&two.members[0].client_url(), ("GET", "/v2/keys?quorum=true", ""), |r| r.status == 200);
-        assert_eq!(read.index(), 3);
-        let refused = ask(&url, "PUT", "/v2/keys/a", "value=1");
-        assert!(refused.status == 500 && refused.body.contains("m1; upgrade them first"), "{refused:?}");
-    }
-    let upgraded = &mut two.members[1];
-    upgraded.terminate();
-    upgraded.run_as(&ours);
-    upgraded.restart();
-    set_v2_key(&two, 0, "a", "1");
 }
 
 #[test]

@@ -112,7 +112,7 @@ if [[ ${etcd_server[0]} == *_3.4.* ]]; then
         'says "is kept" dpkg --remove lockstep-etcd' stopped install_ours 'serves lockstepd'
 fi
 if [ -e released-etcd.deb ]; then
-    over 'an upgrade brings back the member that the released package has stopped' \
+    over 'an upgrade of the released package keeps the member' \
         reset 'apt_get install ./released.deb ./released-etcd.deb' 'install_ours ./lockstep_1.0_*.deb' \
         'serves lockstepd' 'dpkg --purge etcd-server' 'stays lockstepd'
 fi

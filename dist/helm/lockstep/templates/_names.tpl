@@ -59,7 +59,7 @@ labels:
 {{- $own.enabled | ternary $own (dict "enabled" false) | toJson }}
 {{- end }}
 
-{{/* An installed StatefulSet keeps its class: Kubernetes refuses a change, and 0.4.0 ignored the global values. */}}
+{{/* An installed StatefulSet keeps its class, because Kubernetes refuses a change. */}}
 {{- define "lockstep.storageClass" -}}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "lockstep.fullname" .) }}
 {{- with dig "spec" "volumeClaimTemplates" list $installed | first }}

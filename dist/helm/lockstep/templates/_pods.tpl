@@ -1,5 +1,5 @@
 {{/*
-What the pods of the members and of the jobs have in common. A value that 0.4.0 lacked needs its default in the
+What the pods of the members and of the jobs have in common. A value that is new needs its default in the
 templates, too: `helm upgrade --reuse-values` does not read the new values.yaml.
 */}}
 

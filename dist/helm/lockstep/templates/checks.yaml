@@ -36,9 +36,6 @@
 {{- if and $replicas (include "lockstep.hasUsers" .) (not $auth.peer.secureTransport) }}
 {{- fail "readReplicas needs auth.peer.secureTransport: with users, no replica joins without a peer certificate" }}
 {{- end }}
-{{- if and $replicas (regexMatch "^v?0[.][0-4]([.]|$)" (toString .Values.image.tag)) }}
-{{- fail "readReplicas needs an image of 0.5 or later: earlier ones would join as voters" }}
-{{- end }}
 {{- if and .Values.exportToEtcd (or $replicas (include "lockstep.installedReadCount" . | int)) }}
 {{- fail "etcd has no replicas: set readReplicas.replicaCount=0 in an upgrade before the one with exportToEtcd" }}
 {{- end }}

@@ -76,10 +76,6 @@ spec:
   "labels" (include "lockstep.labels" $ | fromYaml)
   "annotations" $annotations
   "secrets" (last .) }}
-{{- /* Images up to 0.4 lack the command. */}}
-{{- if regexMatch "^v?0[.][0-4]([.]|$)" (toString $.Values.image.tag) }}
-{{- $ = set (omit $ "Values") "Values" (set (omit $.Values "image") "image" (omit $.Values.image "tag" "digest")) }}
-{{- end }}
 {{- include "lockstep.pod" (list $ "secrets") }}
   containers:
     - name: secrets

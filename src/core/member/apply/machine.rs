@@ -22,7 +22,7 @@ use crate::interop::wal::request::v2_steps;
 use crate::member::auth::{Auth, Identity};
 use crate::member::error::EtcdError;
 use crate::member::lease::{Change as LeaseChange, Table};
-use crate::member::membership::generation::{Generation, Rules};
+use crate::member::membership::generation::Rules;
 use crate::member::membership::{DEFAULT_MAX_LEARNERS, Membership, replica};
 use crate::member::raft::SnapshotMeta;
 use crate::member::tenants::Tenants;
@@ -400,10 +400,6 @@ impl Applier {
                     }
                 }
                 Decoded::Nested => {
-                    if !self.membership.has_etcd() {
-                        // The first release of Lockstep skips such a txn.
-                        self.set_fence(step);
-                    }
                     step.nests_deep = true;
                     let data = entry.data.as_deref().unwrap_or_default();
                     let applied = nested::with(data, |request| self.apply_request(request, step));
@@ -764,7 +760,6 @@ impl Applier {
 
     fn commit(&mut self, step: &mut Step) {
         self.sweeping.holds_commit = self.store.sweeps() > 0;
-        self.store.set_packing(Generation::PackedRows.is_known_to_all(&self.membership));
         if !self.store.is_committing()
             && let Some(batch) = self.store.seal()
         {

@@ -32,7 +32,7 @@ pub fn step(
     leads: bool,
     membership: &Membership,
 ) -> (Option<InternalRaftRequest>, Option<u64>) {
-    let is_known = |_: &_| Generation::V2Keys.unknown_to_running(membership).next().is_none();
+    let is_known = |_: &_| Generation::Lockstep.unknown_to_running(membership).next().is_none();
     (expiry.check(now, unix_ns, leads).filter(is_known), expiry.wait_ms(now, unix_ns, leads))
 }
 

@@ -6,9 +6,9 @@
 //! So at each start, a member announces the newest [`Generation`] that it knows, together with its name. Entries of
 //! a generation are proposed only when it [is known to all](Generation::is_known_to_all).
 //!
-//! Announcements are log entries, and the store keeps them with the members. An etcd, or a release of Lockstep that
-//! does not know announcements, publishes only its name at each start, which clears its own previous announcement.
-//! If such a release has run on a member's store for a while, this store may lack the announcements of the other
+//! Announcements are log entries, and the store keeps them with the members. An etcd publishes only its name
+//! at each start, which clears its own previous announcement.
+//! If an etcd has run on a member's store for a while, this store may lack the announcements of the other
 //! members, too. So a member that lacks announcements at its start [asks](Membership::lacks_announcements) for them,
 //! and then every member announces again.
 
@@ -22,19 +22,9 @@ use crate::mvcc::Store;
 /// knows all before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Generation {
-    /// Txns that are nested more than 48 levels deep. A release that does not know this variant skips such txns.
-    NestedTxns = 1,
-    /// Changes of users and roles, and logging in. A release that does not know this variant stops before such an
-    /// entry.
-    Users = 2,
-    /// Requests of the v2 API. A release that does not know this variant stops before such an entry.
-    V2Keys = 3,
-    /// No entry, but a rule of the peer port: with authentication enabled, a request for a promotion needs `root`. A
-    /// release that does not know this variant neither sends a token with it, nor asks for one.
-    GuardedPromotions = 4,
-    /// No entry, but format 3 of the store. A release that does not know this variant cannot open such a store.
-    PackedRows = 5,
-    /// Changes of tenants. A release that does not know this variant stops before such an entry.
+    /// Any announcement: the member is no etcd. Stores and logs also have the numbers up to 5.
+    Lockstep = 1,
+    /// Changes of tenants. No running member announces less.
     Tenants = 6,
     /// No entry, but the meaning of what an etcd proposes: `NOSPACE` refuses nested puts, alarms of unknown kinds are
     /// stored, and password hashes are decoded strictly. A member does not announce this variant beside an etcd that
@@ -58,6 +48,8 @@ pub(crate) enum Rules {
 
 impl Generation {
     pub const NEWEST: Generation = Generation::Skips;
+    /// The newest that the previous release knows. No older release is accepted as a peer.
+    pub const PREVIOUS: Generation = Generation::ClaimedKeys;
 
     /// Whether every member, learners included, has announced this generation. Check this before each proposal that
     /// needs the generation. The answer is no while a newly added member has not started yet.
@@ -136,7 +128,7 @@ impl Membership {
 
     /// Whether a member has run without an announcement, as an etcd does.
     pub(crate) fn has_etcd(&self) -> bool {
-        Generation::NestedTxns.unknown_to_running(self).next().is_some()
+        Generation::Lockstep.unknown_to_running(self).next().is_some()
     }
 
     /// Whether a member may be an etcd. That is not known of a member that has not started yet.

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use lockstep_proto::raftpb::{ConfChange, ConfChangeType};
 
-use super::generation::Generation;
 use super::{ChangeContext, FOR_REJOIN, Member, Membership, ids, replica};
 use crate::member::error::EtcdError;
 
@@ -171,23 +170,11 @@ impl Checks<'_> {
 
     /// The way of a promotion from this follower to its leader. `has_users` says that authentication is enabled.
     pub fn promotion(&self, has_users: bool, has_token: bool) -> Promotion {
-        if has_users && Generation::GuardedPromotions.is_known_to(self.membership, self.leader) {
-            return Promotion::AskReadiness;
+        match has_users {
+            true if self.membership.has_announced(self.leader) => Promotion::AskReadiness,
+            true if !has_token => Promotion::Impossible,
+            _ => Promotion::Forward,
         }
-        match has_users && !has_token && !self.membership.has_announced(self.leader) {
-            true => Promotion::Impossible,
-            false => Promotion::Forward,
-        }
-    }
-
-    /// Whether a peer may ask for a promotion without a token. An earlier release of Lockstep checks its client itself,
-    /// and sends none. So none is needed while a voter runs such a release. That member would promote for anybody if it
-    /// led.
-    pub fn promotes_without_token(&self) -> bool {
-        self.membership.voters().any(|voter| {
-            let knows = |generation: Generation| generation.is_known_to(self.membership, voter.id);
-            voter.id != self.local && knows(Generation::Users) && !knows(Generation::GuardedPromotions)
-        })
     }
 
     /// Whether this member may transfer its leadership to the member `to`.

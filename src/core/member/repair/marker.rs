@@ -1,7 +1,7 @@
 //! The format of a marker: JSON, and after a newline its CRC-32C.
 //!
-//! Release 0.5.0 must read markers too, and JSON allows only white space after a value. So the checksum is written as
-//! 32 spaces and tabs. A marker without it is of that release, or was written by hand.
+//! The checksum is written as 32 spaces and tabs, so that the file stays JSON. A marker without it is of release 0.5.0,
+//! or was written by hand.
 
 use std::io;
 

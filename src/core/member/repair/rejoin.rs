@@ -67,7 +67,7 @@ pub struct Applicant {
     /// The disk space that a store could take beside the files. The host measures it for each request.
     pub free_bytes: Option<u64>,
     pub files_bytes: u64,
-    /// It can read [`Verdict::Blocked`], which release 0.5.0 cannot.
+    /// Always set: without it, release 0.6.0 gives no [`Verdict::Blocked`].
     pub knows_blockers: bool,
 }
 
@@ -188,7 +188,7 @@ impl Applicant {
 
     /// The verdict that has this applicant wait.
     pub fn waits(&self, why: String, blocker: Option<Blocker>) -> Verdict {
-        match blocker.filter(|_| self.knows_blockers) {
+        match blocker {
             Some(blocker) => Verdict::Blocked(why, blocker),
             None => Verdict::Wait(why),
         }

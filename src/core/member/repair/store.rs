@@ -85,7 +85,7 @@ impl StoreTransfer {
         let head = head.encode_to_vec();
         out.write_all([head.len() as u32, crc32fast::hash(&head)].map(u32::to_le_bytes).as_flattened())?;
         out.write_all(&head)?;
-        snapshot::write_store(view, self.from, out)
+        crate::mvcc::transfer::send(view, self.from, out)
     }
 }
 

@@ -24,7 +24,7 @@ const MOST_FRAME_BYTES: u32 = 128 << 20;
 /// The receiver takes the fields in this order. No `known` row follows a row of `rows`, also not in a later frame.
 #[derive(prost::Message)]
 struct Frame {
-    /// Whether the receiver's store may have format 3.
+    /// Always set: without it, release 0.6.0 takes no packed rows.
     #[prost(bool, tag = "1")]
     packs: bool,
     #[prost(message, repeated, tag = "2")]

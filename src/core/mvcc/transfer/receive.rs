@@ -62,7 +62,6 @@ impl Receiver {
         let (mut confirmed, mut entries) = (Some(Revision::default()), Vec::new());
         loop {
             let frame = read_frame(input)?;
-            self.loader.set_packing(frame.packs);
             for dictionary in &frame.dictionaries {
                 let own = self.loader.write(0, |_, values| Ok(values.adopt(&dictionary.bytes)))?;
                 numbers.insert(dictionary.number, own.ok_or_else(|| invalid("a dictionary cannot be read"))?);

@@ -21,15 +21,14 @@ struct Frames<'a> {
     limit_bytes: usize,
 }
 
-/// Writes a view for a receiver that has the rows below `from`. Unless `packs` is set, rows are sent unpacked, and the
-/// receiver's store gets a format that older releases can open.
-pub fn send(view: &View, from: Revision, packs: bool, out: &mut dyn Write) -> io::Result<()> {
+/// Writes a view for a receiver that has the rows below `from`.
+pub fn send(view: &View, from: Revision, out: &mut dyn Write) -> io::Result<()> {
     let survivors = view.survivors_of_compaction().map_err(io::Error::other)?;
     out.write_all(&MAGIC)?;
     let values = view.base().reader.values();
-    let frame = Frame { packs, ..Frame::default() };
+    let frame = Frame { packs: true, ..Frame::default() };
     let mut frames = Frames { out, frame, bytes: 0, limit_bytes: FIRST_FRAME_BYTES };
-    for (&number, dictionary) in values.dictionaries.iter().filter(|_| packs) {
+    for (&number, dictionary) in values.dictionaries.iter() {
         frames.add(Dictionary { number, bytes: dictionary.bytes.clone().into() }, |frame| &mut frame.dictionaries)?;
     }
     let (mut scan, mut written) = (values.scan(), Ok(()));
@@ -38,7 +37,7 @@ pub fn send(view: &View, from: Revision, packs: bool, out: &mut dyn Write) -> io
         let explain = |error| view.explain(revision, error);
         match stored {
             _ if revision < from => row.hash = stored.row_hash(),
-            Stored::Stub(stub) if packs => {
+            Stored::Stub(stub) => {
                 (row.stored, row.packed) = (stub.encode().into(), scan.packed(&stub).map_err(explain)?.into());
             }
             _ => row.stored = scan.row(stored).map_err(explain)?.into_owned().into(),
@@ -66,7 +65,7 @@ impl Frames<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         let encoded = self.frame.encode_to_vec();
-        self.frame = Frame { packs: self.frame.packs, ..Frame::default() };
+        self.frame = Frame { packs: true, ..Frame::default() };
         (self.bytes, self.limit_bytes) = (0, (2 * self.limit_bytes).min(FRAME_BYTES.get()));
         self.out.write_all([encoded.len() as u32, crc32fast::hash(&encoded)].map(u32::to_le_bytes).as_flattened())?;
         self.out.write_all(&encoded)

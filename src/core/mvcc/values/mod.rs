@@ -108,7 +108,7 @@ impl Values {
 
     fn with(file: StoreFile, dictionaries: Dictionaries) -> Values {
         Values {
-            packs: file.is_shared(),
+            packs: true,
             file,
             space: Space::default(),
             compressor: Compressor::new(&dictionaries),

@@ -120,9 +120,8 @@ pub(super) struct Stranger {
 #[serde(default)]
 pub(super) struct Waiting {
     pub kind: Obstacle,
-    /// Release 0.5.0 says that only in the reason.
-    pub is_log_missing: Option<bool>,
-    /// By the URL of a peer. If either side runs 0.5.0, only the reason tells.
+    pub is_log_missing: bool,
+    /// By the URL of a peer.
     pub blockers: BTreeMap<String, Blocker>,
     pub reason: String,
 }
@@ -165,11 +164,7 @@ pub(super) struct Latency {
 impl Waiting {
     /// The URLs of the peers that have given this reason.
     pub(super) fn blocked_at(&self, blocker: Blocker) -> Vec<String> {
-        let earlier_text = if blocker == Blocker::Learner { ": it is a learner" } else { "but --max-learners" };
-        let of_earlier = self.reason.split("; ").filter(|part| part.contains(earlier_text));
-        let of_earlier = of_earlier.filter_map(|part| Some(part.split_once(": ")?.0));
-        let typed = self.blockers.iter().filter(|(_, given)| **given == blocker).map(|(url, _)| &url[..]);
-        typed.chain(of_earlier.filter(|url| !self.blockers.contains_key(*url))).map(str::to_owned).collect()
+        self.blockers.iter().filter(|(_, given)| **given == blocker).map(|(url, _)| url.clone()).collect()
     }
 }
 
@@ -326,7 +321,7 @@ impl Member {
         self.status.version.is_some()
     }
 
-    /// The program and its version, such as `Lockstep 0.4.0`.
+    /// The program and its version, such as `Lockstep 0.7.0`.
     pub(super) fn program(&self) -> Option<String> {
         let first = |metric: &str, name: &str| self.series(metric).first().map(|(labels, _)| label(labels, name));
         match self.status.version.clone().or_else(|| first("lockstep_version", "version")) {

@@ -14,8 +14,6 @@ use super::finding::{Kind, Loss, Next, Shell, Step, When};
 use super::steps::Steps;
 use super::view::View;
 
-/// A part of the text of `boot::Error::LogMissing` in release 0.5.0.
-const NO_LOG: &str = "there is no write-ahead log in";
 const WAIT: &str = "Wait, and do not restart it. Its log shows the progress";
 const COMPACTED: &str = "Earlier revisions of the keys, so watchers must read again.";
 const FORMER_SITE: &str = ", unless a replica took over from its site, which returns by `member add --replica`";
@@ -57,8 +55,7 @@ fn keeping(view: &View, shell: &Shell, now_s: u64, instead: Option<(String, Next
         return Some(Next::new(summary, vec![Step::start(stopped.name(), Vec::new())]));
     }
     let next = if view.serves() { planner.with_quorum(faulty)? } else { planner.without_quorum() };
-    let says_so = |waiting: &Waiting| waiting.is_log_missing.unwrap_or_else(|| waiting.reason.contains(NO_LOG));
-    let misses_log = |it: &&Member| it.status.waiting.as_ref().is_some_and(says_so);
+    let misses_log = |it: &&Member| it.status.waiting.as_ref().is_some_and(|waiting| waiting.is_log_missing);
     if let Some(member) = view.all().find(misses_log).filter(|_| !view.serves()) {
         return Some(find_log(member.name(), next));
     }

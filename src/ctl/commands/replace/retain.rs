@@ -27,7 +27,7 @@ pub(crate) const COMMAND: Command = Command {
     long: "Removes the other members one at a time, and the leader last. Refuses unless a majority of the voters that
 stay are sound, and each URL is that of a member. If there is nothing to remove, it succeeds in any case.
 Replicas stay, if a member that answers knows their role. It is unknown for one that was added as a plain learner and
-has not started, or that last started while the voters ran etcd or 0.4.0: name these in --keep-replicas.
+has not started, or that last started while the voters ran etcd: name these in --keep-replicas.
 ",
     ..leaf("retain", "<peer URL>... [options]", "Removes all members without one of these URLs", Action::Run(run))
 };

@@ -124,7 +124,7 @@ fn make_directory(
     let unfinished = Unfinished::begin(&request.data_dir, request.wal_dir.as_deref())?;
     let new_cluster = |store: &mut Store| {
         let (restored, notes) = (bump(store, request.bump_revision, plan, all)?, alarms::disarm(store)?);
-        // The `lockstepctl` of 0.3.0 keeps alarms, which is another state.
+        // The previous release computes the same state, so that members which it restores agree.
         let disarmed = if notes.is_empty() { "" } else { "/disarmed" };
         let state = format!("/{:x}/{}/{}{disarmed}", plan.timeline.id, restored.index, restored.new_revision);
         let mut ending = ending(request, &state)?;

@@ -37,7 +37,6 @@ struct Rows {
 pub(super) fn merge(survey: &Survey, exact: State, log: &Log, work: &mut Work<'_>) -> Result<State, Error> {
     let (scratch, disk) = work.scratch()?;
     let mut rows = Rows { loader: Loader::create(&disk, STORE)?, batch: Vec::new(), bytes: 0 };
-    rows.loader.set_packing(true);
     let view = exact.replay.applier.view();
     let floor = if view.consistent_index() == 0 { 0 } else { view.rev() };
     older_rows(survey, &view, &mut rows, work)?;

@@ -27,8 +27,6 @@ pub(super) struct BackendThread {
     defragmenting_since: StdInstant,
     /// When the next defragmentation step is due. Commits in between do not postpone this step.
     defragment_next: StdInstant,
-    /// Whether the log has said that the store has format 3.
-    has_packed: bool,
 }
 
 /// A commit waits while the disk is full.
@@ -43,14 +41,7 @@ impl Space for WaitForSpace<'_> {
 impl BackendThread {
     pub(super) fn new(stage: BackendStage, wires: Wires) -> BackendThread {
         let now = StdInstant::now();
-        BackendThread {
-            stage,
-            wires,
-            out: Vec::new(),
-            defragmenting_since: now,
-            defragment_next: now,
-            has_packed: false,
-        }
+        BackendThread { stage, wires, out: Vec::new(), defragmenting_since: now, defragment_next: now }
     }
 
     pub(super) fn run(mut self, inbox: Receiver<ToBackend>) {
@@ -126,10 +117,6 @@ impl BackendThread {
             }
             Done::Abandoned => metrics.defragmenting.set(0),
             Done::Copied { pauses: false } | Done::Installed | Done::Stopped => {}
-        }
-        if !self.has_packed && self.stage.backend().has_packed() {
-            self.has_packed = true;
-            tracing::info!("the store has format 3, with compressed values; releases before 0.3 cannot open it");
         }
         self.out.drain(..).for_each(|output| self.wires.deliver(output));
         done != Done::Stopped

@@ -5,14 +5,14 @@
 //!
 //! A ticket has 128 bits, and is valid until the answer begins. For rows and stores, the helper takes the sender's URLs
 //! from the membership, and the sender's answer must be a listed URL of the helper. So the receiver of a request cannot
-//! pass it on. An applicant of 0.4.0 knows no tickets, and its nonce suffices.
+//! pass it on.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use lockstep_core::member::repair::helper::TICKET_LIMIT_MS;
 use lockstep_host::net::dialer::Dialer;
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{Help, HelpRequest};
-use crate::peer::client::{RequestError, get_with};
+use crate::peer::client::get_with;
 use crate::peer::conn::PeerUrl;
 use crate::peer::http::Answer;
 
@@ -49,8 +49,6 @@ struct Sent {
 pub(crate) enum Unproven {
     #[error("{0}")]
     Unreachable(String),
-    #[error("the process there is of release 0.4.0, and waits for a repair")]
-    EarlierRelease,
     #[error("the process there has not sent this request")]
     Denied,
 }
@@ -100,9 +98,6 @@ impl HelpRequest {
                 Ok(Sent { to, path }) if path == self.help.path() => Ok(to),
                 _ => Err(Unproven::Denied),
             },
-            Err(RequestError::Refused { status: StatusCode::SERVICE_UNAVAILABLE, body }) if body == super::WAITS => {
-                Err(Unproven::EarlierRelease)
-            }
             Err(error) => Err(Unproven::Unreachable(error.to_string())),
         }
     }

@@ -99,10 +99,7 @@ fn a_mixed_cluster_keeps_one_state() {
         (Etcd::V36.program("etcd"), &[0], true),
         (Etcd::V35Newest.program("etcd"), &[0], true),
         (Etcd::V35.program("etcd"), &[0], false),
-        (oracle::released_case("00751aa"), &[0, 1], true),
-        (oracle::released_case("a6aaed5c"), &[0, 1], true),
-        (oracle::released_case("180c050d"), &[0, 1], true),
-        (oracle::released("2a616041"), &[0, 1], true),
+        (oracle::previous(), &[0, 1], true),
     ];
     for (program, asked, with_users) in others {
         let Some(program) = program else { continue };

@@ -154,11 +154,6 @@ fn ours() -> Option<PathBuf> {
     Some(lockstepd())
 }
 
-/// The last release that sends no token to the leader.
-fn released() -> Option<PathBuf> {
-    oracle::released("6714f38")
-}
-
 #[test]
 fn only_root_promotes() {
     check([ours(), ours()], 500, Some(PERMITTED));
@@ -169,10 +164,4 @@ fn only_root_promotes_beside_an_etcd() {
     let etcd = || Etcd::V37.program("etcd");
     check([etcd(), ours()], 500, Some("send the promotion to the leader"));
     check([ours(), etcd()], 500, None);
-}
-
-#[test]
-fn root_promotes_during_an_upgrade() {
-    check([released(), ours()], 404, Some(PERMITTED));
-    check([ours(), released()], 404, Some(PERMITTED));
 }

@@ -89,7 +89,7 @@ fn equal_data_passes_beside_etcds() {
 
 #[test]
 fn equal_data_passes_with_two_voters_a_learner_and_the_former_release() {
-    at_once([Kind::Lockstepd.program(), oracle::released("2a616041")].into_iter().flatten(), |program| {
+    at_once([Kind::Lockstepd.program(), oracle::previous()].into_iter().flatten(), |program| {
         let mut cluster = Cluster::prepare(Kind::Lockstepd, 2, &[]).expect("lockstepd is built");
         cluster.members[0].add_flags(&[OFTEN]);
         cluster.members[1].run_as(&program);

@@ -53,7 +53,6 @@ fn an_etcd_joins_after_entries_that_it_cannot_apply() {
         (Some(process::lockstepd()), "3", "tenant add a --prefix a", true),
         (Some(process::lockstepd()), "2", "set a v", true),
         (Some(process::lockstepd()), "3", "role add a", true),
-        (oracle::released_case("00751aa"), "3", "tenant add a --prefix a", false),
     ];
     for (writer, api, command, is_added) in cases {
         let Some(writer) = writer else { continue };

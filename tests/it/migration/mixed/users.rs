@@ -152,15 +152,3 @@ fn a_cluster_of_old_etcds_with_users_is_not_joined() {
         refuses(&mut cluster, i, "runs etcd 3.5.1, which does not check all permissions in txns");
     }
 }
-
-/// The first release of Lockstep reports the version of an etcd, but knows no users.
-#[test]
-fn an_early_lockstepd_is_not_taken_for_an_etcd() {
-    let Some(early) = oracle::released("a536095") else { return };
-    let mut cluster = Cluster::prepare(Kind::Lockstepd, 2, &[]).expect("lockstepd is built");
-    cluster.members[0].run_as(&early);
-    (0..2).for_each(|i| cluster.members[i].spawn());
-    (0..2).for_each(|i| cluster.members[i].wait_ready());
-    let refused = add_user(&cluster.client(1), "root").expect_err("an early member");
-    assert!(refused.message().contains("run a release that knows no users, or have not started yet: m0"), "{refused}");
-}

@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 use super::*;
 use crate::util::certificates::Authority;
 use crate::util::http::{Response, exchange};
-use crate::util::oracle::released;
 
 const NOT_SENT: &str = "the process there has not sent this request";
 
@@ -85,31 +84,4 @@ fn with_one_ca_a_member_warns_and_is_repaired_and_a_client_does_not_join() {
     cluster.members[new].spawn();
     cluster.members[new].wait_for_log("a new member needs https://");
     assert_eq!(cluster.members[new].wait_end().code(), Some(1));
-}
-
-#[test]
-fn a_member_of_0_4_0_gives_a_store_and_rejoins_but_gets_a_store_only_after_its_upgrade() {
-    let Some(old) = released("a6aaed5c") else { return };
-    let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[REJOIN]).expect("lockstepd");
-    cluster.members.iter_mut().for_each(|member| member.run_as(&old));
-    cluster.start_all();
-    let upgrade = |cluster: &mut Cluster, i: usize| {
-        cluster.members[i].run_as(&crate::util::process::lockstepd());
-        cluster.members[i].spawn();
-        await_whole(cluster);
-        assert_eq!(repairs(&cluster.members[i], "store"), 1.0);
-    };
-    for i in 0..2 {
-        break_store(&mut cluster.members[i]);
-        upgrade(&mut cluster, i);
-    }
-    wipe(&mut cluster.members[2]);
-    cluster.members[2].spawn();
-    await_whole(&mut cluster);
-
-    break_store(&mut cluster.members[2]);
-    cluster.members[2].spawn();
-    assert_eq!(cluster.members[2].wait_end().code(), Some(1));
-    assert!(cluster.members[2].log().contains("upgrade the damaged member"));
-    upgrade(&mut cluster, 2);
 }

@@ -3,6 +3,7 @@
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep::proto::etcdserverpb::cluster_client::ClusterClient;
@@ -13,6 +14,9 @@ use lockstep::proto::etcdserverpb::{
     CompactionRequest, Compare, DefragmentRequest, HashKvRequest, MemberAddRequest, PutRequest, RangeRequest,
     RequestOp, SnapshotRequest, TxnRequest,
 };
+use lockstep_core::mvcc::read::Write;
+use lockstep_core::mvcc::{Options, Store};
+use lockstep_host::os::disk::RealDisk;
 use tonic::{Code, Status};
 
 use super::{Kv, channel, prepare, revision_of, runtime, wait_up};
@@ -90,16 +94,20 @@ fn is_lost(why: &Status, n: usize) {
     assert!(text.contains(&format!("1 keys written at revisions {0} to {0}: \"{1}\"", n + 2, key(n))), "{text}");
 }
 
-/// A learner that never starts keeps the member from packing its rows, so the values are in pages of redb.
+/// Gives the member a store of format 1, whose values are in pages of redb.
 async fn filled(member: &mut Member) -> Kv {
     wait_up(member).await;
-    let learner = MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()], is_learner: true };
-    let mut cluster = ClusterClient::new(channel(&member.client_url(), PATIENCE));
-    cluster.member_add(learner).await.expect("a learner");
-    let mut kv = wait_up(member).await;
+    member.terminate();
+    let disk = Arc::new(RealDisk::new(&member.data_dir).expect("the directory"));
+    let (mut store, mut backend) = Store::open(disk, STORE, Options::default()).expect("the store");
+    store.set_packing(false);
     for n in 0..KEYS {
-        kv.put(put(key(n), value(n))).await.expect("a put");
+        store.write().put(key(n).into(), value(n).into(), 0);
     }
+    backend.commit(&store.seal().expect("a batch")).expect("a commit");
+    drop((store, backend));
+    member.spawn();
+    let kv = wait_up(member).await;
     // A commit may move a value to another page.
     wait_for_last_commit(member, &member.data_dir.join(STORE));
     kv
