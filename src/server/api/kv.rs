@@ -8,7 +8,6 @@ use lockstep_core::member::apply::{Response as Applied, kv, range, txn};
 use lockstep_core::member::check;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{SMALL_BYTES, cost, work};
-use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Overtaken;
 use lockstep_host::os::cached_reads;

@@ -24,7 +24,7 @@ use tracing::{debug, info};
 use super::departure::Departure;
 use super::reconfigure::Reconfigure;
 use crate::node::{Clearance, Node, snapshots};
-use crate::peer::repair::{Given, HelpRequest, Helper, Tickets, Unproven, listen_to};
+use crate::peer::repair::{Given, HelpRequest, Helper, Tickets, listen_to};
 use crate::pool::blocking::run_blocking;
 use crate::telemetry::{Who, audit};
 

@@ -40,7 +40,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::sight::sight;
-pub(crate) use self::ticket::{Tickets, Unproven};
+pub(crate) use self::ticket::Tickets;
 use super::client::{Link, RequestError, exchange, get, read_body, read_body_up_to};
 use super::conn::PeerUrl;
 use super::http::{Answer, collect, only};

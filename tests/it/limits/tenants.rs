@@ -10,7 +10,7 @@ use crate::auth::users::with_alice;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
 use crate::util::metrics::Page;
-use crate::util::oracle::{self, Etcd};
+use crate::util::oracle::Etcd;
 use crate::util::request::{get, put};
 use crate::util::wait::eventually;
 use crate::util::{process, soak};

@@ -15,7 +15,7 @@ use crate::util::certificates::Authority;
 use crate::util::cluster::{Cluster, Kind, Member};
 use crate::util::ctl::Ctl;
 use crate::util::http::{Connection, connect, http_get};
-use crate::util::oracle::{self, Etcd};
+use crate::util::oracle::Etcd;
 use crate::util::port::Port;
 use crate::util::wait::eventually;
 

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use super::client::{ask, ask_until};
-use crate::util::cluster::{Cluster, Kind};
+use crate::util::cluster::Cluster;
 use crate::util::ctl::Ctl;
 use crate::util::http::{Connection, Response};
 use crate::util::leadership::Leadership;
-use crate::util::oracle;
 use crate::util::release::{LOG_RELEASES, write_until_released};
 use crate::util::wait::eventually;
 

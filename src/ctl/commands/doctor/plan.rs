@@ -9,7 +9,7 @@ use lockstep_core::member::membership;
 use lockstep_core::member::repair::Obstacle;
 use lockstep_core::member::repair::rejoin::{Blocker, is_to_be_promoted};
 
-use super::facts::{Listed, Member, Waiting};
+use super::facts::{Listed, Member};
 use super::finding::{Kind, Loss, Next, Shell, Step, When};
 use super::steps::Steps;
 use super::view::View;

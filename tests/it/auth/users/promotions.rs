@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::util::certificates::Authority;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
-use crate::util::oracle::{self, Etcd};
+use crate::util::oracle::Etcd;
 use crate::util::process::lockstepd;
 use crate::util::wait::eventually;
 

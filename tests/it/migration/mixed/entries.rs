@@ -7,7 +7,7 @@ use super::start::{agree, clients, mixed, replace};
 use super::{nested, with_users};
 use crate::util::cluster::{Cluster, Kind, STEADY};
 use crate::util::ctl::Ctl;
-use crate::util::oracle::{self, Etcd};
+use crate::util::oracle::Etcd;
 use crate::util::process;
 use crate::util::wait::eventually;
 

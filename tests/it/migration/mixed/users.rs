@@ -11,7 +11,7 @@ use super::{newcomer, refuses, with_users};
 use crate::auth::users::{add_user, allow, grant, with_alice};
 use crate::util::client::Client;
 use crate::util::cluster::{Cluster, Kind, STEADY};
-use crate::util::oracle::{self, Etcd};
+use crate::util::oracle::Etcd;
 use crate::util::request::put;
 use crate::util::soak;
 use crate::util::wait::eventually;

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use super::*;
 use crate::recovery::one_command::at;
-use crate::util::oracle;
 
 const STRANGER: &str = "belongs to another history";
 

@@ -6,13 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockstep::proto::etcdserverpb::cluster_client::ClusterClient;
 use lockstep::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use lockstep::proto::etcdserverpb::request_op::Request;
 use lockstep::proto::etcdserverpb::{
-    CompactionRequest, Compare, DefragmentRequest, HashKvRequest, MemberAddRequest, PutRequest, RangeRequest,
-    RequestOp, SnapshotRequest, TxnRequest,
+    CompactionRequest, Compare, DefragmentRequest, HashKvRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest,
+    TxnRequest,
 };
 use lockstep_core::mvcc::read::Write;
 use lockstep_core::mvcc::{Options, Store};
