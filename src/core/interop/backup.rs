@@ -11,7 +11,7 @@ use super::bbolt::{self, Db};
 use super::etcd::{self, Etcd};
 use super::snapshot;
 use super::status::{self, Status};
-use crate::calendar::Civil;
+use crate::calendar;
 
 /// The last second of the year 9999, in Unix time. A backup's file name has only four digits for the year.
 const MAX_TAKEN_S: u64 = 253_402_300_799;
@@ -56,16 +56,15 @@ impl Backup {
         format!("{}Z", self.civil())
     }
 
-    fn civil(&self) -> Civil {
-        Civil::of_unix(self.taken_s.min(MAX_TAKEN_S) as i64)
+    fn civil(&self) -> calendar::DateTime {
+        calendar::of_unix(self.taken_s.min(MAX_TAKEN_S) as i64)
     }
 }
 
 impl fmt::Display for Backup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Civil { year, month, day, hour, minute, second } = self.civil();
         let (cluster, revision) = (self.cluster_id, self.revision);
-        write!(f, "backup-{cluster:016x}-{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z-{revision}.db")
+        write!(f, "backup-{cluster:016x}-{}-{revision}.db", self.civil().strftime(TIME_FORMAT))
     }
 }
 
@@ -97,11 +96,8 @@ pub fn verify(source: &impl ReadAt, bytes: u64, named: Option<i64>) -> Result<St
     }
 }
 
-/// Parses the time in a file name. Invalid times need not be detected here, because [`Backup::parse`] formats the
-/// result again and compares it with the file name.
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+
 fn parse_time(text: &str) -> Option<u64> {
-    let number = |from: usize, to: usize| text.get(from..to)?.parse().ok();
-    let (year, month, day) = (number(0, 4)?, number(4, 6)?, number(6, 8)?);
-    let (hour, minute, second) = (number(9, 11)?, number(11, 13)?, number(13, 15)?);
-    u64::try_from(Civil { year, month, day, hour, minute, second }.unix_s()).ok()
+    u64::try_from(calendar::unix_s(calendar::DateTime::strptime(TIME_FORMAT, text).ok()?)).ok()
 }

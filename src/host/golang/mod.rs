@@ -9,7 +9,7 @@ pub mod v2;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub use lockstep_core::base64::encode as base64;
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 
 /// Formats a string like Go's `%q`: in double quotes, with all characters escaped that are not printable Unicode.
 pub fn quote(bytes: &[u8]) -> String {
@@ -347,7 +347,7 @@ pub fn human_bytes(size: u64) -> String {
 /// The current time in the format of etcd's loggers: `2026-11-22T08:03:23.005123Z`.
 pub fn now_iso8601() -> String {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    format!("{}.{:06}Z", Civil::of_unix(since.as_secs() as i64), since.subsec_micros())
+    format!("{}.{:06}Z", calendar::of_unix(since.as_secs() as i64), since.subsec_micros())
 }
 
 /// Decodes `%XX` as Go's `net/url` does, and with `is_query` also `+`, which then stands for a space.

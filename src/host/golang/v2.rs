@@ -1,6 +1,6 @@
 //! Prints nodes of the v2 API as Go's `encoding/json` does.
 
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 use lockstep_core::member::v2::Image;
 
 use super::json_string;
@@ -40,5 +40,5 @@ pub fn time(ns: i64) -> String {
     const SECOND_NS: i64 = 1_000_000_000;
     let fraction = format!(".{:09}", ns.rem_euclid(SECOND_NS));
     let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
-    format!("{}{fraction}Z", Civil::of_unix(ns.div_euclid(SECOND_NS)))
+    format!("{}{fraction}Z", calendar::of_unix(ns.div_euclid(SECOND_NS)))
 }

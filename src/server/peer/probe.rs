@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 use serde::Deserialize;
 use tracing::warn;
 
@@ -94,28 +94,12 @@ fn apart(a: SystemTime, b: SystemTime) -> Duration {
 /// Formats a time as Go does: in RFC 3339, in UTC, with nanoseconds.
 fn format_time(time: SystemTime) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    format!("{}.{:09}Z", Civil::of_unix(since.as_secs() as i64), since.subsec_nanos())
+    format!("{}.{:09}Z", calendar::of_unix(since.as_secs() as i64), since.subsec_nanos())
 }
 
 /// Parses a time in Go's format, with any UTC offset and any number of decimals. Digits below a millisecond are
 /// ignored.
 fn parse_time(text: &str) -> Option<SystemTime> {
-    let number = |range: std::ops::Range<usize>| text.get(range)?.parse::<i64>().ok();
-    let (year, month, day) = (number(0..4)?, number(5..7)?, number(8..10)?);
-    let (hour, minute, second) = (number(11..13)?, number(14..16)?, number(17..19)?);
-    let rest = text.get(19..)?;
-    let zone_at = rest.find(['Z', '+', '-'])?;
-    let (fraction, zone) = rest.split_at(zone_at);
-    let millis =
-        fraction.get(1..4.min(fraction.len())).map_or(Some(0), |digits| format!("{digits:0<3}").parse().ok())?;
-    let offset_minutes = match zone.split_at_checked(1)? {
-        ("Z", "") => 0,
-        (sign, clock) => {
-            let (hours, minutes) = clock.split_once(':')?;
-            let minutes = i64::from(hours.parse::<i16>().ok()?) * 60 + i64::from(minutes.parse::<i16>().ok()?);
-            if sign == "-" { -minutes } else { minutes }
-        }
-    };
-    let seconds = Civil { year, month, day, hour, minute: minute - offset_minutes, second }.unix_s();
-    UNIX_EPOCH.checked_add(Duration::from_millis(u64::try_from(seconds).ok()? * 1000 + millis))
+    let unix_ms = text.parse::<jiff::Timestamp>().ok()?.as_millisecond();
+    UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms.try_into().ok()?))
 }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 use lockstep_host::net::dialer::Dialer;
 use lockstep_host::net::tls::{Client, LoadedCertificate, Reload, Server, ServerSettings, peer_port, self_signed};
 use lockstep_host::net::url::Url;
@@ -285,7 +285,7 @@ impl Source {
         for loaded in self.files.certificates() {
             let left_s = loaded.left_s();
             if (0..EXPIRY_WARNING_S).contains(&left_s) {
-                let expires = format!("{}Z", Civil::of_unix(loaded.certificate.not_after_s));
+                let expires = format!("{}Z", calendar::of_unix(loaded.certificate.not_after_s));
                 warn!(
                     port = self.port,
                     file = loaded.file,

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 use lockstep_core::member::membership::{Member, Membership, replica};
 use lockstep_core::member::raft::Lag;
 use serde::{Serialize, Serializer};
@@ -285,7 +285,7 @@ fn hex(id: u64) -> String {
 }
 
 fn utc(unix_s: u64) -> String {
-    format!("{}Z", Civil::of_unix(unix_s as i64))
+    format!("{}Z", calendar::of_unix(unix_s as i64))
 }
 
 fn ms(duration: Duration) -> u64 {

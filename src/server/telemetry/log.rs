@@ -18,7 +18,7 @@ use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 use serde::Serialize;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -436,5 +436,5 @@ fn push_json_string(out: &mut String, text: &str) {
 fn timestamp(now: SystemTime) -> String {
     let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     let (secs, millis) = (since.as_secs(), since.subsec_millis());
-    format!("{}.{millis:03}Z", Civil::of_unix(secs as i64))
+    format!("{}.{millis:03}Z", calendar::of_unix(secs as i64))
 }

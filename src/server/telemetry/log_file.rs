@@ -21,7 +21,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 use lockstep_host::os::errno_text;
 use parking_lot::Mutex;
 
@@ -356,7 +356,7 @@ fn stamp(time: SystemTime, is_local: bool) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     let unix_s = since.as_secs() as i64;
     let offset_s = if is_local { utc_offset_s(unix_s) } else { 0 };
-    format!("{}.{:03}", Civil::of_unix(unix_s + offset_s), since.subsec_millis()).replace(':', "-")
+    format!("{}.{:03}", calendar::of_unix(unix_s + offset_s), since.subsec_millis()).replace(':', "-")
 }
 
 /// The difference between local time and UTC.

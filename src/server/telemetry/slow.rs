@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 use lockstep_core::member::apply::Reply;
 use lockstep_proto::raftpb::{Entry, EntryType};
 use lockstep_proto::schema;
@@ -136,7 +136,7 @@ impl SlowLog {
         let took = began.elapsed();
         self.requests.answered(took, stage, who, method, request, error);
         let start = (SystemTime::now() - took).duration_since(UNIX_EPOCH).unwrap_or_default();
-        let start = format!("{}.{:06}Z", Civil::of_unix(start.as_secs() as i64), start.subsec_micros());
+        let start = format!("{}.{:06}Z", calendar::of_unix(start.as_secs() as i64), start.subsec_micros());
         warn!(
             "start time" = start,
             "time spent" = ?took,

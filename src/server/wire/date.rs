@@ -4,11 +4,9 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::http::{HeaderMap, HeaderValue, header};
-use lockstep_core::calendar::http_date;
 
 pub(crate) fn add(headers: &mut HeaderMap) {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
-    if let Ok(date) = HeaderValue::try_from(http_date(now as i64)) {
+    if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now().max(UNIX_EPOCH))) {
         headers.insert(header::DATE, date);
     }
 }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
-use lockstep_core::calendar::http_date;
 use lockstep_core::member::raft::Lag;
 use lockstep_server::connection::listen::{self, Listener, ServeOptions, SocketOptions};
 use lockstep_server::http::{self, AlarmType, Answer, Health};
@@ -356,7 +355,9 @@ fn dates_follow_a_clock_that_is_set_back() {
         let now = || UNIX_EPOCH.elapsed().unwrap().as_secs() + ahead_s;
         let asked = now();
         let (_, head, _) = get(url.trim_start_matches("http://"), "GET", "/version");
-        let header = |at| format!("\r\ndate: {}", http_date(at as i64).to_ascii_lowercase());
+        let header = |at| {
+            format!("\r\ndate: {}", httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(at)).to_ascii_lowercase())
+        };
         assert!((asked..=now()).any(|at| head.contains(&header(at))), "{ahead_s} s ahead: {head}");
     };
     let ports = [member.client_url(), member.peer_url(), metrics.url()];

@@ -20,7 +20,6 @@ use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 use super::etcd::Member;
-use crate::calendar::Civil;
 
 /// The name of the directory about the cluster.
 const CLUSTER: &str = "0";
@@ -238,25 +237,5 @@ fn unix_ns(text: &str) -> Option<i64> {
     if text == NEVER {
         return Some(0);
     }
-    let number = |digits: &str| digits.parse::<i64>().ok().filter(|_| digits.bytes().all(|b| b.is_ascii_digit()));
-    let part = |from: usize, to: usize| text.get(from..to).and_then(number);
-    let civil = Civil {
-        year: part(0, 4)?,
-        month: part(5, 7).filter(|month| (1..=12).contains(month))?,
-        day: part(8, 10)?,
-        hour: part(11, 13)?,
-        minute: part(14, 16)?,
-        second: part(17, 19)?,
-    };
-    let zone_at = 19 + text.get(19..)?.find(['Z', '+', '-'])?;
-    let decimals = text[19..zone_at].trim_start_matches('.');
-    let ns = number(&format!("{decimals:0<9}")).filter(|ns| *ns < 1_000_000_000)?;
-    let offset_s = match text.as_bytes()[zone_at] {
-        b'Z' => 0,
-        sign => {
-            let offset_s = part(zone_at + 1, zone_at + 3)? * 3_600 + part(zone_at + 4, zone_at + 6)? * 60;
-            if sign == b'+' { offset_s } else { -offset_s }
-        }
-    };
-    (civil.unix_s() - offset_s).checked_mul(1_000_000_000)?.checked_add(ns)
+    text.parse::<jiff::Timestamp>().ok()?.as_nanosecond().try_into().ok()
 }

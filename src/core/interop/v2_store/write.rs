@@ -12,7 +12,7 @@ use super::{
     ATTRIBUTES, CLUSTER, CLUSTER_PATH, Event, Image, MEMBERS, NEVER, Node, RAFT_ATTRIBUTES, REMOVED_MEMBERS, V2Store,
     VERSION,
 };
-use crate::calendar::Civil;
+use crate::calendar;
 
 /// How many events an etcd keeps.
 const EVENTS: usize = 1_000;
@@ -171,6 +171,6 @@ fn go_time(unix_ns: i64) -> String {
         return NEVER.to_owned();
     }
     let (seconds, ns) = (unix_ns.div_euclid(1_000_000_000), unix_ns.rem_euclid(1_000_000_000));
-    let civil = Civil::of_unix(seconds);
+    let civil = calendar::of_unix(seconds);
     if ns == 0 { format!("{civil}Z") } else { format!("{}Z", format!("{civil}.{ns:09}").trim_end_matches('0')) }
 }

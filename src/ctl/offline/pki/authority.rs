@@ -1,6 +1,6 @@
 //! A CA: makes a new one, or opens one that any tool has made.
 
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 use lockstep_host::net::tls::details::KeyKind;
 use lockstep_host::net::tls::{Details, date, now_s};
 use rcgen::{KeyPair, PublicKeyData};
@@ -81,8 +81,8 @@ impl Authority {
 /// successor.
 pub fn make(dir: &str, name: &str, years: i64, is_forced: bool) -> Result<Made, String> {
     let now_s = now_s();
-    let Civil { year, month, day, .. } = Civil::of_unix(now_s);
-    let name = if name.is_empty() { format!("lockstep CA {year}-{month:02}-{day:02}") } else { name.to_owned() };
+    let today = calendar::of_unix(now_s).date();
+    let name = if name.is_empty() { format!("lockstep CA {today}") } else { name.to_owned() };
     let not_after_s = years_after(now_s, years)?;
     let (cert_file, key_file) = (files::join(dir, "ca.pem"), files::join(dir, "ca-key.pem"));
     let advice = "`lockstepctl pki renew` gives it new dates, --dir makes another CA in another folder, and --force \

@@ -24,7 +24,7 @@ pub mod renew;
 pub mod revoke;
 mod x509;
 
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 use lockstep_host::net::tls::Details;
 
 /// A certificate that was made and written to its file.
@@ -48,6 +48,5 @@ fn years_after(unix_s: i64, years: i64) -> Result<i64, String> {
     if !(1..=YEARS_MAX).contains(&years) {
         return Err(format!("--years must be between 1 and {YEARS_MAX}, not {years}"));
     }
-    let start = Civil::of_unix(unix_s);
-    Ok(Civil { year: start.year + years, ..start }.unix_s())
+    Ok(calendar::unix_s(calendar::of_unix(unix_s).saturating_add(jiff::Span::new().years(years))))
 }

@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 use lockstep_host::net::tls::details::{Extension, Revoked};
 use pem::{EncodeConfig, LineEnding, Pem};
 use rcgen::{
@@ -264,9 +264,9 @@ fn write_extension(writer: DERWriter<'_>, extension: &Extension) {
 
 /// Writes a date as RFC 5280 requires: until 2049, years have two digits.
 fn write_time(writer: DERWriter<'_>, unix_s: i64) {
-    let Civil { year, month, day, hour, minute, second } = Civil::of_unix(unix_s);
-    let digits = format!("{year:04}{month:02}{day:02}{hour:02}{minute:02}{second:02}Z");
-    let (tag, digits) = match year {
+    let time = calendar::of_unix(unix_s);
+    let digits = time.strftime("%Y%m%d%H%M%SZ").to_string();
+    let (tag, digits) = match time.year() {
         1950..=2049 => (TAG_UTCTIME, &digits[2..]),
         _ => (TAG_GENERALIZEDTIME, &digits[..]),
     };

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
@@ -164,5 +164,5 @@ pub fn now_s() -> i64 {
 
 /// A Unix time as Go prints it in UTC.
 pub fn date(unix_s: i64) -> String {
-    format!("{}Z", Civil::of_unix(unix_s))
+    format!("{}Z", calendar::of_unix(unix_s))
 }

@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use jiff::SpanRelativeTo;
 use jiff::fmt::friendly::SpanParser;
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 
 use self::zone::Zone;
 use crate::golang::parse_duration;
@@ -23,7 +23,7 @@ pub fn unix_ms() -> u64 {
 
 /// RFC 3339 in UTC, with milliseconds.
 pub fn show(unix_ms: u64) -> String {
-    format!("{}.{:03}Z", Civil::of_unix((unix_ms / 1_000) as i64), unix_ms % 1_000)
+    format!("{}.{:03}Z", calendar::of_unix((unix_ms / 1_000) as i64), unix_ms % 1_000)
 }
 
 /// Parses a time in the past, with the time zone of this process.

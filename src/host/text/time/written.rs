@@ -4,7 +4,7 @@
 //! date, time of day and time zone.
 
 use jiff::civil::Date;
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 
 use super::zone::Zone;
 use super::{DAY_S, FORMS, fraction_ms, is_digits, number};
@@ -93,6 +93,5 @@ fn date(words: &[&str], today_s: i64) -> Result<i64, &'static str> {
     let mut formats = ["", "%a ", "%A "].into_iter().flat_map(|weekday| DATES.map(|date| format!("{weekday}{date}")));
     let date = formats.find_map(|format| Date::strptime(format, &text).ok());
     let date = date.ok_or("is not in the calendar, or not in English")?;
-    let (year, month, day) = (date.year().into(), date.month().into(), date.day().into());
-    Ok(Civil { year, month, day, hour: 0, minute: 0, second: 0 }.unix_s())
+    Ok(calendar::unix_s(date.into()))
 }

@@ -4,7 +4,7 @@
 
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 
 use super::{DAY_S, number};
 
@@ -91,7 +91,7 @@ impl<'a> Zone<'a> {
     pub(super) fn unix_s(&self, wall_s: i64) -> Result<i64, String> {
         let zoned = |offset_s: i64| {
             let (sign, minutes) = (if offset_s < 0 { '-' } else { '+' }, offset_s.abs() / 60);
-            format!("{}{sign}{:02}:{:02}", Civil::of_unix(wall_s), minutes / 60, minutes % 60)
+            format!("{}{sign}{:02}:{:02}", calendar::of_unix(wall_s), minutes / 60, minutes % 60)
         };
         match self.offsets_at(wall_s)?[..] {
             [offset_s] => Ok(wall_s - offset_s),

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::fmt::Write;
 
 use lockstep_core::base64;
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 use lockstep_core::member::apply::Response as Applied;
 use lockstep_host::text::time;
 use lockstep_proto::etcdserverpb::request_op::Request;
@@ -44,7 +44,7 @@ impl Line<'_> {
         let now_ms = time::unix_ms();
         START.with_borrow_mut(|(ms, start)| {
             if std::mem::replace(ms, now_ms) != now_ms || start.is_empty() {
-                *start = format!(r#"{{"time":"{}.{:03}Z""#, Civil::of_unix(now_ms as i64 / 1_000), now_ms % 1_000);
+                *start = format!(r#"{{"time":"{}.{:03}Z""#, calendar::of_unix(now_ms as i64 / 1_000), now_ms % 1_000);
             }
             out.push_str(start);
         });

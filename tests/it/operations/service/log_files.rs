@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 use lockstep_server::telemetry::log_file::{LogFile, Rotation};
 use serde_json::Value;
 
@@ -130,8 +130,8 @@ fn every_line_is_in_one_of_the_files() {
 fn names_can_have_local_times() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("m.log"), vec![b'x'; 1 << 20]).unwrap();
-    let now = || Civil::of_unix(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64 + 5 * 3600);
-    let name = |time: Civil| format!("m-{}", time.to_string().replace(':', "-"));
+    let now = || calendar::of_unix(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64 + 5 * 3600);
+    let name = |time: calendar::DateTime| format!("m-{}", time.to_string().replace(':', "-"));
     let before = name(now());
     let settings = "--log-rotation-config-json={\"maxsize\": 1, \"localtime\": true}";
     // The start fails, because the port is invalid.

@@ -1,7 +1,7 @@
 //! The parsers around the archive: objects, keys and times.
 
 use bytes::Bytes;
-use lockstep_core::calendar::Civil;
+use lockstep_core::calendar;
 use lockstep_core::member::archive::format::{self, ClockStep, End, Header, Kind, Segment, Snapshot};
 use lockstep_core::member::moments::{Moment, Moments};
 use lockstep_host::archive::keys::{Identity, Recipient};
@@ -116,7 +116,7 @@ proptest! {
     #[test]
     fn a_time_is_read_as_it_is_shown(unix_ms in 0u64..4_000_000_000_000) {
         prop_assert_eq!(time::parse_at(&time::show(unix_ms), u64::MAX / 2, &offset_s), Ok(unix_ms));
-        let local = Civil::of_unix((unix_ms / 1_000) as i64 + 3_600).to_string();
+        let local = calendar::of_unix((unix_ms / 1_000) as i64 + 3_600).to_string();
         prop_assert_eq!(time::parse_at(&local, u64::MAX / 2, &|_| 3_600), Ok(unix_ms / 1_000 * 1_000));
     }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use lockstep_core::calendar::{Civil, http_date};
+use lockstep_core::calendar;
 use lockstep_host::text::time;
 use proptest::prelude::*;
 
@@ -51,8 +51,8 @@ proptest! {
 
     #[test]
     fn all_forms_of_a_time_agree(unix_s in 1_000_000_000i64..1_796_000_000, hours in -12i64..=14) {
-        let go = format!("{} {hours:+03}00 {hours:+03}", Civil::of_unix(unix_s + hours * 3_600)).replace('T', " ");
-        for text in [http_date(unix_s), go, unix_s.to_string(), format!("{} seconds ago", 1_796_126_400 - unix_s)] {
+        let go = format!("{} {hours:+03}00 {hours:+03}", calendar::of_unix(unix_s + hours * 3_600)).replace('T', " ");
+        for text in [httpdate::fmt_http_date(std::time::UNIX_EPOCH + std::time::Duration::from_secs(unix_s as u64)), go, unix_s.to_string(), format!("{} seconds ago", 1_796_126_400 - unix_s)] {
             prop_assert_eq!(read(&text), time::show(unix_s as u64 * 1_000), "{}", text);
         }
     }
