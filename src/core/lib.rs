@@ -15,7 +15,7 @@
 //! ports     Clock, Network, Disk, Dice, Bucket: a member's interfaces to its environment
 //! ```
 //!
-//! Every module may use [`calendar`] for dates, [`base64`], [`bit_flip`], and three modules for the simulator:
+//! Every module may use [`calendar`] for dates, [`base64`], [`text`], [`bit_flip`], and three modules for the simulator:
 //! [`mod@mutation`], [`marks`] and `tunable`. Without the feature `simulation`, no mutation is compiled in.
 //!
 //! # Assertions
@@ -51,6 +51,7 @@ pub mod interop;
 pub mod member;
 pub mod mvcc;
 pub mod ports;
+pub mod text;
 pub mod tunable;
 pub mod wal;
 

@@ -73,19 +73,13 @@ pub(super) fn read_to_simulate(path: &Path) -> Result<Scenario, String> {
 
 fn read_text(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
-    let read = std::fs::File::open(path).and_then(|file| file.take(MOST_BYTES).read_to_end(&mut bytes));
+    let read = std::fs::File::open(path).and_then(|file| {
+        lockstep_core::text::decoded(std::io::BufReader::new(file))?.take(MOST_BYTES).read_to_end(&mut bytes)
+    });
     if read.map_err(|error| error.to_string())? as u64 == MOST_BYTES {
         return Err(format!("a scenario has less than {} MiB", MOST_BYTES >> 20));
     }
-    let utf16 = |unit: fn([u8; 2]) -> u16| match bytes.as_chunks() {
-        (pairs, []) => char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>().ok(),
-        _ => None,
-    };
-    let text = match bytes[..] {
-        [0xff, 0xfe, ..] | [1..=127, 0, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=127, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8(bytes).ok(),
-    };
+    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\u{fffd}'));
     let text = text.ok_or("it is neither UTF-8 nor UTF-16; save it as UTF-8")?;
     Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
 }

@@ -1,7 +1,7 @@
 //! Reads text that users type or save in files: configuration files, the input of `txn` and `watch`, and passwords.
 //!
 //! Editors, shells and Windows save the same text in different ways: as UTF-8 with or without a byte-order mark, as
-//! UTF-16 in either byte order, with LF, CRLF or CR as line ends, and often without a line end after the last line.
+//! UTF-16 with that mark, with LF, CRLF or CR as line ends, and often without a line end after the last line.
 //! [`Lines`] returns the same lines in all these cases. A line is returned as soon as its LF or CRLF has been
 //! read, so users can also type the lines one by one.
 //!
@@ -10,6 +10,8 @@
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, Read};
+
+use lockstep_core::text::decoded;
 
 /// The maximum length of a line. A request may have 1.5 MiB, and each of its bytes may be written as an escape
 /// sequence of four bytes, like `\x00`.
@@ -34,26 +36,11 @@ pub struct Line {
     pub is_ended: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Encoding {
-    /// All lines so far were empty, and an empty line does not show the encoding.
-    Unknown,
-    /// The text is UTF-8, or contains arbitrary bytes.
-    Bytes,
-    Utf16(Order),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Order {
-    Little,
-    Big,
-}
-
-/// Reads a text line by line. The encoding is detected from the first line that is not empty.
-#[derive(Debug)]
-pub struct Lines<R> {
-    input: R,
-    encoding: Encoding,
+/// Reads a text line by line.
+pub struct Lines<'a> {
+    input: Box<dyn BufRead + 'a>,
+    /// Whether the text begins with the byte-order mark of UTF-16.
+    is_marked: bool,
     /// The number of the line that was read last, counted from 1. Errors name it.
     read: usize,
     /// The lines that were already read, but not returned yet. Only a text with CR line ends has such lines: it
@@ -61,9 +48,9 @@ pub struct Lines<R> {
     waiting: VecDeque<Line>,
 }
 
-impl<R: BufRead> Lines<R> {
-    pub fn new(input: R) -> Lines<R> {
-        Lines { input, encoding: Encoding::Unknown, read: 0, waiting: VecDeque::new() }
+impl<'a> Lines<'a> {
+    pub fn new(input: impl BufRead + 'a) -> Lines<'a> {
+        Lines { input: Box::new(input), is_marked: false, read: 0, waiting: VecDeque::new() }
     }
 
     /// The next line; `None` at the end of the text.
@@ -71,22 +58,18 @@ impl<R: BufRead> Lines<R> {
         if let Some(line) = self.waiting.pop_front() {
             return Ok(Some(line));
         }
-        self.read += 1;
-        let mut raw = Vec::new();
-        self.read_on(&mut raw)?;
-        if self.encoding == Encoding::Unknown {
-            self.encoding = detect(&mut raw, self.read > 1);
+        if self.read == 0 {
+            self.is_marked = matches!(self.input.fill_buf()?, [0xfe | 0xff, ..]);
+            self.input = decoded(std::mem::replace(&mut self.input, Box::new(io::empty())))?;
         }
-        if self.encoding == Encoding::Bytes && raw.len() >= LINE_BYTES_MAX {
+        self.read += 1;
+        let mut text = Vec::new();
+        if self.input.by_ref().take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut text)? == LINE_BYTES_MAX {
             return Err(Error::TooLong(self.read));
         }
-        let mut text = match self.encoding {
-            Encoding::Utf16(order) => {
-                self.complete(&mut raw, order)?;
-                decode(&raw, order).ok_or(Error::Encoding(self.read))?
-            }
-            _ => raw,
-        };
+        if self.is_marked && text.windows(3).any(|three| three == "\u{fffd}".as_bytes()) {
+            return Err(Error::Encoding(self.read));
+        }
         if text.starts_with(BYTE_ORDER_MARK) {
             // A byte-order mark can also be in the middle of a text, if two files were concatenated.
             text.drain(..BYTE_ORDER_MARK.len());
@@ -104,58 +87,6 @@ impl<R: BufRead> Lines<R> {
         }
         Ok(Some(Line { text, is_ended }))
     }
-
-    /// Reads up to and including the next LF byte. In UTF-16, this byte need not be a line end. Returns `false` if
-    /// the input has ended.
-    fn read_on(&mut self, raw: &mut Vec<u8>) -> Result<bool, Error> {
-        // The limit is doubled because UTF-16 takes two bytes for an ASCII character.
-        let limit = 2 * LINE_BYTES_MAX;
-        let left = limit.saturating_sub(raw.len()) as u64;
-        let count = self.input.by_ref().take(left).read_until(b'\n', raw)?;
-        if raw.len() >= limit { Err(Error::TooLong(self.read)) } else { Ok(count > 0) }
-    }
-
-    /// Reads the rest of a UTF-16 line. The LF byte that was read last may be half of another character, or only
-    /// the first half of the line end.
-    fn complete(&mut self, raw: &mut Vec<u8>, order: Order) -> Result<(), Error> {
-        loop {
-            if order == Order::Little && raw.len() % 2 == 1 && raw.ends_with(b"\n") {
-                self.input.by_ref().take(1).read_to_end(raw)?;
-            }
-            let end = if order == Order::Little { b"\n\0" } else { b"\0\n" };
-            if (raw.len().is_multiple_of(2) && raw.ends_with(end)) || !self.read_on(raw)? {
-                return Ok(());
-            }
-        }
-    }
-}
-
-/// Detects the encoding from the first line that is not empty, and removes the byte-order mark of UTF-16. Text
-/// without this mark is assumed to start with an ASCII character. If a zero byte precedes or follows that
-/// character, the text is UTF-16.
-fn detect(raw: &mut Vec<u8>, after_empty_lines: bool) -> Encoding {
-    let (encoding, mark) = match raw.as_slice() {
-        [0xff, 0xfe, ..] => (Encoding::Utf16(Order::Little), 2),
-        [0xfe, 0xff, ..] => (Encoding::Utf16(Order::Big), 2),
-        // This is little-endian UTF-16: the zero byte is the second half of the LF that ended the previous line.
-        [0, ..] if after_empty_lines => (Encoding::Utf16(Order::Little), 1),
-        [0, second, ..] if *second != 0 => (Encoding::Utf16(Order::Big), 0),
-        [first, 0, ..] if *first != 0 => (Encoding::Utf16(Order::Little), 0),
-        [b'\n'] | [] => (Encoding::Unknown, 0),
-        _ => (Encoding::Bytes, 0),
-    };
-    raw.drain(..mark);
-    encoding
-}
-
-fn decode(raw: &[u8], order: Order) -> Option<Vec<u8>> {
-    let (pairs, []) = raw.as_chunks::<2>() else { return None };
-    let units = pairs.iter().map(|pair| match order {
-        Order::Little => u16::from_le_bytes(*pair),
-        Order::Big => u16::from_be_bytes(*pair),
-    });
-    let text: String = char::decode_utf16(units).collect::<Result<_, _>>().ok()?;
-    Some(text.into_bytes())
 }
 
 /// Reads a whole text. Its line ends become LF, and byte-order marks are removed.

@@ -167,14 +167,11 @@ impl File<'_> {
     }
 }
 
-/// Removes what the PEM parser does not expect: byte-order marks, and white space at both ends of lines. PEM blocks are
-/// ASCII, so in UTF-16 every second byte of a block is zero. Without these zeros, the block is plain PEM.
+/// Removes what the PEM parser does not expect: other encodings, and white space at both ends of lines.
 fn normalize(raw: &[u8]) -> Vec<u8> {
-    let text: Vec<u8> = match raw {
-        [0xff, 0xfe, rest @ ..] | [0xfe, 0xff, rest @ ..] => rest.iter().copied().filter(|byte| *byte != 0).collect(),
-        [0xef, 0xbb, 0xbf, rest @ ..] => rest.to_vec(),
-        _ => raw.to_vec(),
-    };
+    let mut text = Vec::new();
+    // A file that is no text has no blocks, and is explained as such.
+    let _ = lockstep_core::text::decoded(raw).and_then(|mut decoded| decoded.read_to_end(&mut text));
     let lines: Vec<&[u8]> = text.split(|byte| matches!(byte, b'\n' | b'\r')).map(<[u8]>::trim_ascii).collect();
     lines.join(&b'\n')
 }
