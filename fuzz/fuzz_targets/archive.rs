@@ -25,7 +25,7 @@ fuzz_target!(|data: &[u8]| {
     let _ = ClockStep::parse(1, &text);
     let _ = (Identity::parse(&text), Recipient::parse(&text), Place::parse(&text));
     let _ = (syntax::sections(&text), syntax::connection_string(&text));
-    let parse = |text: &str| time::parse_at(text, 1 << 41, &|unix_s| (unix_s >> 24 & 1) * 3_600);
+    let parse = |text: &str| time::parse_at(text, 1 << 41, "CET-1CEST,M3.5.0,M10.5.0/3");
     if let Ok(unix_ms) = parse(&text) {
         assert_eq!(parse(&time::show(unix_ms)), Ok(unix_ms));
     }

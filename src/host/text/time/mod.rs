@@ -7,15 +7,12 @@ mod zone;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use jiff::SpanRelativeTo;
 use jiff::fmt::friendly::SpanParser;
+use jiff::tz::TimeZone;
+use jiff::{SpanRelativeTo, Timestamp};
 use lockstep_core::calendar;
 
-use self::zone::Zone;
-use crate::golang::parse_duration;
-
 const FORMS: &str = "write 2026-03-01T14:30:00Z, a local time like \"2026-03-01 14:30\", or \"10m ago\"";
-const DAY_S: i64 = 86_400;
 
 pub fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
@@ -28,13 +25,12 @@ pub fn show(unix_ms: u64) -> String {
 
 /// Parses a time in the past, with the time zone of this process.
 pub fn parse(text: &str) -> Result<u64, String> {
-    parse_in(text, unix_ms(), &Zone::of_process()).map_err(|why| format!("{text:?} {why}"))
+    parse_in(text, unix_ms(), &zone::of_process()).map_err(|why| format!("{text:?} {why}"))
 }
 
-/// `offset_s` returns by how much the local time is ahead of UTC at a Unix time. The error continues a sentence that
-/// begins with the text.
-pub fn parse_at(text: &str, now_ms: u64, offset_s: &dyn Fn(i64) -> i64) -> Result<u64, String> {
-    parse_in(text, now_ms, &Zone::Offsets(offset_s))
+/// `local` is a zone as POSIX writes it. The error continues a sentence that begins with the text.
+pub fn parse_at(text: &str, now_ms: u64, local: &str) -> Result<u64, String> {
+    parse_in(text, now_ms, &TimeZone::posix(local).map_err(|error| error.to_string()))
 }
 
 /// Whether the text counts back from now, so that its time is one of this machine's clock.
@@ -42,14 +38,14 @@ pub fn is_relative(text: &str) -> bool {
     age_in(text.trim()).is_some()
 }
 
-fn parse_in(text: &str, now_ms: u64, local: &Zone<'_>) -> Result<u64, String> {
+fn parse_in(text: &str, now_ms: u64, local: &zone::Local) -> Result<u64, String> {
     let text = text.trim();
     let no_duration = || format!("has no duration like 90s, 10 minutes, 1h30m or 2 days; {FORMS}");
     let unix_ms = match (age_in(text), counted_ms(text)) {
         (Some(age), _) => now_ms as i64 - age_ms(age).ok_or_else(no_duration)?,
         (None, Some(unix_ms)) => unix_ms,
         _ if age_ms(text).is_some() => return Err(format!("is a duration, not a time; write \"{text} ago\"")),
-        _ => written::unix_ms(text, (now_ms / 1_000) as i64, local)?,
+        _ => written::unix_ms(text, Timestamp::from_millisecond(now_ms as i64).unwrap_or(Timestamp::MAX), local)?,
     };
     match u64::try_from(unix_ms) {
         Ok(unix_ms) if unix_ms <= now_ms => Ok(unix_ms),
@@ -67,31 +63,12 @@ fn age_in(text: &str) -> Option<&str> {
 }
 
 fn age_ms(text: &str) -> Option<i64> {
-    let words = text.split_whitespace().filter(|word| *word != "and").map(|word| match word {
-        "a" | "an" | "A" | "An" => "1".to_owned(),
-        // A capital M alone could be a month.
-        _ if word.ends_with('M') => word.to_owned(),
-        _ => word.to_ascii_lowercase(),
-    });
-    let text = words.collect::<Vec<_>>().join(" ");
     // `1 30m`, `1,500s` and `1:30:00` can each be read in two ways.
     if text.as_bytes().windows(3).any(|three| matches!(three, [b'0'..=b'9', b' ' | b',' | b':', b'0'..=b'9'])) {
         return None;
     }
-    let in_words = || {
-        let duration = SpanParser::new().parse_span(&text).ok()?.to_duration(SpanRelativeTo::days_are_24_hours());
-        i64::try_from(duration.ok()?.as_millis()).ok().filter(|age_ms| *age_ms >= 0)
-    };
-    flag_duration_ms(&text.replace(' ', "")).or_else(in_words)
-}
-
-/// A duration as in etcd's flags, which may begin with days.
-fn flag_duration_ms(text: &str) -> Option<i64> {
-    let ns = |text: &str| parse_duration(text).ok().filter(|ns| *ns >= 0);
-    let Some((days, rest)) = text.split_once('d') else { return Some(ns(text)? / 1_000_000) };
-    let days = Some(days).filter(|days| is_digits(&days.replace('.', "")))?;
-    let rest_ns = if rest.is_empty() { 0 } else { ns(rest)? };
-    Some(ns(&format!("{days}s"))? / 1_000_000 * DAY_S + rest_ns / 1_000_000)
+    let duration = SpanParser::new().parse_span(text.trim()).ok()?.to_duration(SpanRelativeTo::days_are_24_hours());
+    i64::try_from(duration.ok()?.as_millis()).ok().filter(|age_ms| *age_ms >= 0)
 }
 
 /// Unix time. The number of digits tells its unit, and tells it from a revision or a date like 20260301.
@@ -100,20 +77,11 @@ fn counted_ms(text: &str) -> Option<i64> {
     let (whole, fraction) = count.split_once('.').unwrap_or((count, ""));
     match is_digits(whole).then_some(whole.len())? {
         digits @ ..=10 if digits == 10 || text.starts_with('@') => {
-            Some(whole.parse::<i64>().ok()? * 1_000 + fraction_ms(fraction)?)
+            Some(Timestamp::strptime("%s%.f", count).ok()?.as_millisecond())
         }
         13 | 16 | 19 if fraction.is_empty() => whole[..13].parse().ok(),
         _ => None,
     }
-}
-
-/// The digits after the point in a number of seconds.
-fn fraction_ms(digits: &str) -> Option<i64> {
-    number(&format!("{digits:0<3.3}")).filter(|_| is_digits(digits))
-}
-
-fn number(digits: &str) -> Option<i64> {
-    digits.parse().ok().filter(|_| digits.len() <= 6 && is_digits(digits))
 }
 
 fn is_digits(text: &str) -> bool {

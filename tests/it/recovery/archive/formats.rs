@@ -17,10 +17,7 @@ use crate::util::soak;
 const PUBLIC: &str = "age1uycfdjflk6yzh66sdtjtgjaqcsx290nn406jl50lrd5y07ge8amspqk6d6";
 const PRIVATE: &str = "AGE-SECRET-KEY-1C2538GM8UFSVHV5C4XNF4N2A8EN60L5RJH8R2LV7GLHS38S2R7QSRZNM7J";
 
-/// Central Europe in 2026.
-fn offset_s(unix_s: i64) -> i64 {
-    if (1_774_746_000..1_792_890_000).contains(&unix_s) { 7_200 } else { 3_600 }
-}
+const CENTRAL_EUROPE: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
 
 #[test]
 fn times_are_read_or_refused_with_their_cause() {
@@ -48,7 +45,7 @@ fn times_are_read_or_refused_with_their_cause() {
         ("ago", "has no duration"),
         ("", "is not a time"),
     ] {
-        let found = time::parse_at(text, now_ms, &offset_s).map_or_else(|error| error, time::show);
+        let found = time::parse_at(text, now_ms, CENTRAL_EUROPE).map_or_else(|error| error, time::show);
         assert!(found.contains(expected), "{text}: {found}");
     }
 }
@@ -115,16 +112,16 @@ proptest! {
 
     #[test]
     fn a_time_is_read_as_it_is_shown(unix_ms in 0u64..4_000_000_000_000) {
-        prop_assert_eq!(time::parse_at(&time::show(unix_ms), u64::MAX / 2, &offset_s), Ok(unix_ms));
+        prop_assert_eq!(time::parse_at(&time::show(unix_ms), u64::MAX / 2, CENTRAL_EUROPE), Ok(unix_ms));
         let local = calendar::of_unix((unix_ms / 1_000) as i64 + 3_600).to_string();
-        prop_assert_eq!(time::parse_at(&local, u64::MAX / 2, &|_| 3_600), Ok(unix_ms / 1_000 * 1_000));
+        prop_assert_eq!(time::parse_at(&local, u64::MAX / 2, "CET-1"), Ok(unix_ms / 1_000 * 1_000));
     }
 
     #[test]
     fn no_text_causes_a_panic_and_no_typo_makes_another_key(
         text in "[-+:.,/ 0-9TZdhmsago\\[\\]=\né]{0,40}", at in 4usize..62, digit in "[a-z0-9]",
     ) {
-        let _ = (time::parse_at(&text, 1 << 41, &offset_s), Identity::parse(&text));
+        let _ = (time::parse_at(&text, 1 << 41, CENTRAL_EUROPE), Identity::parse(&text));
         let _ = Place::parse(&format!("s3://{text}"));
         let typed = format!("{}{digit}{}", &PUBLIC[..at], &PUBLIC[at + 1..]);
         prop_assert_eq!(Recipient::parse(&typed).is_ok(), typed == PUBLIC);

@@ -16,7 +16,7 @@ use crate::util::wait::eventually;
 
 /// The local time is an hour ahead of UTC, and it is 2026-12-01T12:00:00Z.
 fn read(text: &str) -> String {
-    time::parse_at(text, 1_796_126_400_000, &|_| 3_600).map_or_else(|error| error, time::show)
+    time::parse_at(text, 1_796_126_400_000, "CET-1").map_or_else(|error| error, time::show)
 }
 
 #[test]
