@@ -107,7 +107,7 @@ pub fn read(input: impl BufRead, may_just_end: bool, prompt: impl Fn(Option<&str
 }
 
 /// The input, and the number of its last line.
-type Numbered<R> = (Lines<R>, usize);
+type Numbered<R> = (Lines<'_>, usize);
 
 fn next_line((lines, number): &mut Numbered<impl BufRead>) -> Result<Option<Line>, Failure> {
     *number += 1;

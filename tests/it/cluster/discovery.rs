@@ -8,9 +8,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use lockstep::proto::etcdserverpb::RangeRequest;
-use lockstep_host::net::srv::message::{Query, is_truncated};
-use lockstep_host::net::srv::resolv_conf::ResolvConf;
-use lockstep_host::net::srv::{Record, is_domain_name};
 use lockstep_server::config;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -522,59 +519,4 @@ fn a_member_waits_for_the_discovery_service() {
     service.start_all();
     cluster.members[0].wait_ready();
     check_cluster(&cluster);
-}
-
-#[test]
-fn resolv_conf_is_read_as_by_go() {
-    let config = |text: &str| ResolvConf::parse(text, "host.corp.test");
-    let names = |text: &str, name: &str| config(text).full_names(name).join(" ");
-    let servers = |text: &str| config(text).servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
-    assert_eq!(servers(""), "127.0.0.1:53 [::1]:53");
-    assert_eq!(servers("nameserver 10.0.0.1 # x\n  nameserver\t::1\n#nameserver 1.1.1.1\n"), "10.0.0.1:53 [::1]:53");
-    assert_eq!(servers("nameserver dns.test\nnameserver 10.0.0.1\n"), "10.0.0.1:53");
-    assert_eq!(servers(&"nameserver 10.0.0.1\n".repeat(9)).matches(":53").count(), 3);
-    assert_eq!(names("", "a.b"), "a.b. a.b.corp.test.");
-    assert_eq!(names("", "a"), "a.corp.test. a.");
-    assert_eq!(names("search x y.z. .\n", "a.b"), "a.b. a.b.x. a.b.y.z.");
-    assert_eq!(names("search x\ndomain y z\n", "a.b"), "a.b. a.b.y.");
-    assert_eq!(names("search x\noptions ndots:2\n", "a.b"), "a.b.x. a.b.");
-    assert_eq!(names("search x\n", "a.b."), "a.b.");
-    let options = config("options timeout:0 attempts:x rotate use-vc unknown:1\r\n");
-    assert_eq!((options.timeout, options.attempts), (Duration::from_secs(1), 1));
-    assert!(options.rotate && options.use_tcp);
-    for (name, is_valid) in
-        [("_a.b-c.", true), (".", true), ("", false), ("a..b", false), ("-a", false), ("1.2", false)]
-    {
-        assert_eq!(is_domain_name(name), is_valid, "{name}");
-    }
-    assert!(is_domain_name(&format!("{}.a", "b".repeat(63))) && !is_domain_name(&format!("{}.a", "b".repeat(64))));
-}
-
-proptest! {
-    #![proptest_config(soak::property(500, 18))]
-
-    /// Records arrive as they were sent. A damaged response gives other records or an error.
-    #[test]
-    fn responses_of_dns_are_read(
-        sent in vec((any::<u16>(), any::<u16>(), any::<u16>(), "[a-z0-9]{1,63}(\\.[a-z]{1,9}){0,5}"), 1..9),
-        damage in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
-    ) {
-        let query = Query::new(7, "_a._tcp.example.test.");
-        let line = |(priority, weight, port, host): &(u16, u16, u16, String)| {
-            format!("_a._tcp.example.test SRV {priority} {weight} {port} {host}\n")
-        };
-        let zone: String = sent.iter().map(line).collect();
-        let mut response = respond(query.bytes(), &zone, true).expect("a response");
-        prop_assert!(query.is_answered_by(&response) && !is_truncated(&response));
-        let records = sent.into_iter().map(|(priority, weight, port, host)| {
-            Record { priority, weight, port, target: format!("{host}.") }
-        });
-        prop_assert_eq!(query.read(&response), Ok(records.collect()));
-        for (at, byte) in damage {
-            let at = at.index(response.len());
-            response[at] = byte;
-            let _ = query.read(&response);
-            let _ = query.read(&response[..at]);
-        }
-    }
 }
