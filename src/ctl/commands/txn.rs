@@ -107,9 +107,9 @@ pub fn read(input: impl BufRead, may_just_end: bool, prompt: impl Fn(Option<&str
 }
 
 /// The input, and the number of its last line.
-type Numbered<R> = (Lines<'_>, usize);
+type Numbered<'a> = (Lines<'a>, usize);
 
-fn next_line((lines, number): &mut Numbered<impl BufRead>) -> Result<Option<Line>, Failure> {
+fn next_line((lines, number): &mut Numbered<'_>) -> Result<Option<Line>, Failure> {
     *number += 1;
     lines.next_line().map_err(|why| Failure::new(code::INVALID_INPUT, why.to_string()))
 }
@@ -118,7 +118,7 @@ fn next_line((lines, number): &mut Numbered<impl BufRead>) -> Result<Option<Line
 /// with the number of lines in the section. If this section must not end with the input, `missing` returns an error
 /// text.
 fn section<T>(
-    lines: &mut Numbered<impl BufRead>,
+    lines: &mut Numbered<'_>,
     parse: impl Fn(&[u8], usize) -> Result<T, Failure>,
     missing: impl Fn(usize) -> Option<&'static str>,
 ) -> Result<Vec<T>, Failure> {

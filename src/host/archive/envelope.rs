@@ -62,8 +62,8 @@ pub(super) fn open_within(
 ) -> Result<Object, Error> {
     let damaged = |why| Error::damaged(name, why);
     let Label { header, payload_sum } = label(stored).map_err(damaged)?;
-    let encrypted = stored.starts_with(age::INTRO).then(|| age::File::parse(stored)).transpose().map_err(damaged)?;
-    let payload = encrypted.as_ref().map_or_else(|| &stored[16 + header.len()..], |file| file.payload);
+    let encrypted = stored.starts_with(age::INTRO).then(|| age::split(stored)).transpose().map_err(damaged)?;
+    let payload = encrypted.map_or_else(|| &stored[16 + header.len()..], |(_, payload)| payload);
     if crc32c::crc32c(payload) != payload_sum {
         return Err(damaged("its checksum is wrong"));
     }
@@ -71,9 +71,9 @@ pub(super) fn open_within(
     let compressed = match encrypted {
         None => payload,
         Some(_) if identities.is_empty() => return Ok(Object { header, body: None }),
-        Some(file) => {
+        Some(_) => {
             let other_key = || format!("the object {name} is encrypted for another key than those in --identity");
-            decrypted = file.decrypt(identities).map_err(damaged)?.ok_or_else(|| Error::Failed(other_key()))?;
+            decrypted = age::decrypt(stored, identities).map_err(damaged)?.ok_or_else(|| Error::Failed(other_key()))?;
             &decrypted
         }
     };

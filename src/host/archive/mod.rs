@@ -4,7 +4,6 @@
 //! place        the URL of an archive
 //! envelope     the stored form of an object: checksums, compression, encryption
 //! age          age's file format
-//! hybrid       age's post-quantum recipients
 //! keys         age's public and private keys
 //! ahead        reads many objects at a time
 //! directory    objects as files
@@ -19,7 +18,6 @@ mod cloud;
 pub mod credentials;
 mod directory;
 pub mod envelope;
-mod hybrid;
 pub mod keys;
 mod place;
 mod transport;

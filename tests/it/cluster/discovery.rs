@@ -5,20 +5,16 @@ mod by_url;
 pub mod network;
 
 use std::path::Path;
-use std::time::Duration;
 
 use lockstep::proto::etcdserverpb::RangeRequest;
 use lockstep_server::config;
-use proptest::collection::vec;
-use proptest::prelude::*;
 
-use self::network::{in_private_network, respond};
+use self::network::in_private_network;
 use crate::config::flags::complaint;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
 use crate::util::port::Port;
 use crate::util::process::{Ended, Process, command, lockstepctl, lockstepd, run_to_end, start};
-use crate::util::soak;
 use crate::util::wait::eventually;
 
 const V37: Kind = Kind::Etcd(Etcd::V37);

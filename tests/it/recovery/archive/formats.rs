@@ -20,6 +20,11 @@ const PRIVATE: &str = "AGE-SECRET-KEY-1C2538GM8UFSVHV5C4XNF4N2A8EN60L5RJH8R2LV7G
 const CENTRAL_EUROPE: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
 
 #[test]
+fn a_key_of_low_order_is_refused() {
+    assert!(Recipient::parse("age1qqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqq5cu47z").is_err());
+}
+
+#[test]
 fn times_are_read_or_refused_with_their_cause() {
     // 2026-12-01T12:00:00Z
     let now_ms = 1_796_126_400_000;
