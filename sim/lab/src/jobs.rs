@@ -37,13 +37,13 @@ pub(crate) fn each<I, T: Send>(
 ) -> Result<Vec<T>, String> {
     let bar = Mutex::new(Progress::new(io::stderr().is_terminal(), items.size_hint().1.unwrap_or(0) as u64));
     let (items, results) = (Mutex::new(items.enumerate()), Mutex::new(Vec::<(usize, Result<T, String>)>::new()));
-    let clear = || bar.lock().clear(&mut io::stderr());
+    let clear = || bar.lock().clear();
     let next = || items.lock().next().filter(|_| results.lock().iter().all(|(_, result)| result.is_ok()));
     std::thread::scope(|scope| {
         for _ in 0..jobs {
             scope.spawn(|| {
                 while let Some((number, item)) = next() {
-                    bar.lock().show(&mut io::stderr(), results.lock().len() as u64, "");
+                    bar.lock().show(results.lock().len() as u64, "");
                     let result = work(item, &clear);
                     results.lock().push((number, result));
                 }

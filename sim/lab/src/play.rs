@@ -78,7 +78,7 @@ struct Bar(Progress);
 
 impl Drop for Bar {
     fn drop(&mut self) {
-        self.0.clear(&mut std::io::stderr());
+        self.0.clear();
     }
 }
 
@@ -250,7 +250,7 @@ impl Lab {
             if now_us >= end_us && wake_us.is_none() && tasks.is_empty() {
                 return;
             }
-            bar.0.show(&mut std::io::stderr(), now_us.min(end_us) / 1_000_000, "");
+            bar.0.show(now_us.min(end_us) / 1_000_000, "");
             let pause = wake_us.map_or(POLL, |wake_us| POLL.min(Duration::from_micros(wake_us.saturating_sub(now_us))));
             let _ = timeout(pause, self.news.notified()).await;
             self.record().woke(now_us + pause.as_micros() as u64);

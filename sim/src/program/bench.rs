@@ -87,11 +87,11 @@ fn measure(console: &mut Console, args: &Args, jobs: usize, bare: bool) -> Resul
         if let Update::Done(seed, row) = update {
             tally.add(seed, &row, &world.repro(seed));
         }
-        progress.show(console.err, tally.runs, "");
+        progress.show(tally.runs, "");
         Ok(ControlFlow::Continue(()))
     })?;
     let wall = begun.elapsed();
-    progress.clear(console.err);
+    progress.clear();
     Ok((tally, wall))
 }
 

@@ -122,10 +122,10 @@ fn twice_here(
             }
             hashes.insert(seed, first);
         }
-        progress.show(console.err, hashes.len() as u64, " twice");
+        progress.show(hashes.len() as u64, " twice");
         Ok(ControlFlow::Continue(()))
     })?;
-    progress.clear(console.err);
+    progress.clear();
     Ok(hashes)
 }
 

@@ -45,7 +45,7 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     let work = |seed| play_seed(&args.world, seed, Keep::default());
     each_in_order(args.seeds, jobs(args.jobs), None, work, |seed, row| {
         tally.add(seed, &row, &args.world.repro(seed));
-        progress.show(console.err, tally.runs, "");
+        progress.show(tally.runs, "");
         Ok(true)
     })?;
     // In a range with fewer seeds than `LEAST_SEEDS`, every seed must hit each required mark.
@@ -61,10 +61,10 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
             row.marks.retain(|mark, _| !RULES.contains(mark));
             tally.add(seed, &row, &long.repro(seed));
         }
-        progress.show(console.err, seed - args.seeds.first, ", as long runs");
+        progress.show(seed - args.seeds.first, ", as long runs");
         Ok(!tally.missed_marks(least).is_empty())
     })?;
-    progress.clear(console.err);
+    progress.clear();
     writeln!(console.out, "{:>12} {:>7}  mark", "hits", "seeds")?;
     let never = crate::marks::REQUIRED.iter().chain(RULES).filter(|mark| !tally.marks.contains_key(*mark));
     let mut marks: Vec<(&str, Hits)> = tally.marks.iter().map(|(mark, hits)| (*mark, *hits)).collect();

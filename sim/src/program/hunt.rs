@@ -94,9 +94,9 @@ fn search(console: &mut Console, args: &Args, mutation: Mutation) -> Result<Vec<
             starts.push((if is_found { spent.as_millis() as u64 } else { NOT_FOUND }, seeds));
             (spent, seeds) = (Duration::ZERO, 0);
         }
-        progress.show(console.err, starts.len() as u64, &format!(" starts for {}", mutation.name()));
+        progress.show(starts.len() as u64, &format!(" starts for {}", mutation.name()));
         Ok(starts.len() < wanted)
     })?;
-    progress.clear(console.err);
+    progress.clear();
     Ok(starts)
 }

@@ -225,10 +225,10 @@ fn hunt(
     each_in_order(seeds, jobs(args.jobs), Some(deadline), work, |seed, row| {
         kill.seeds += 1;
         kill.found = objection(mutation, seed, &row);
-        progress.show(console.err, kill.seeds, &format!(" seeds for {}", mutation.name()));
+        progress.show(kill.seeds, &format!(" seeds for {}", mutation.name()));
         Ok(kill.found.is_none())
     })?;
-    progress.clear(console.err);
+    progress.clear();
     let Some(found) = &kill.found else {
         kill.out_of_time = kill.seeds < args.seeds.count();
         return Ok(kill);

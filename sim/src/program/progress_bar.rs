@@ -1,47 +1,34 @@
 //! A progress bar on stderr, drawn only on a terminal.
 
-use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-const BAR_COLUMNS: u64 = 30;
-const REDRAW: Duration = Duration::from_millis(100);
+use indicatif::{ProgressBar, ProgressStyle};
 
 pub struct Progress {
-    /// The time at which the bar was created; `None` if stderr is not a terminal, so that no bar is drawn.
+    /// `None` if stderr is not a terminal.
     begun: Option<Instant>,
     total: u64,
-    drawn: Option<Instant>,
+    bar: Option<ProgressBar>,
 }
 
 impl Progress {
     pub fn new(terminal: bool, total: u64) -> Progress {
-        Progress { begun: terminal.then(Instant::now), total, drawn: None }
+        Progress { begun: terminal.then(Instant::now), total, bar: None }
     }
 
-    /// Redraws the bar; `done` is the number of finished seeds.
-    pub fn show(&mut self, err: &mut dyn Write, done: u64, note: &str) {
+    /// `done` is the number of finished seeds.
+    pub fn show(&mut self, done: u64, note: &str) {
         let Some(begun) = self.begun else { return };
-        if self.drawn.is_some_and(|drawn| drawn.elapsed() < REDRAW) {
-            return;
-        }
-        self.drawn = Some(Instant::now());
-        let filled = (done * BAR_COLUMNS).checked_div(self.total).unwrap_or(0).min(BAR_COLUMNS) as usize;
-        let bar = "#".repeat(filled) + &"-".repeat(BAR_COLUMNS as usize - filled);
-        let elapsed_s = begun.elapsed().as_secs_f64();
-        let left = match done {
-            0 => String::new(),
-            _ => format!(", {:.0} s left", elapsed_s / done as f64 * self.total.saturating_sub(done) as f64),
-        };
-        // An error of stderr is ignored, because there is no other place to report it.
-        let _ = write!(err, "\r\x1b[K[{bar}] {done}/{}{left}{note}", self.total);
-        let _ = err.flush();
+        let bar = self.bar.get_or_insert_with(|| {
+            let style = ProgressStyle::with_template("[{bar:30}] {pos}/{len} in {elapsed}{msg}").expect("a template");
+            ProgressBar::new(self.total).with_style(style.progress_chars("#-")).with_elapsed(begun.elapsed())
+        });
+        bar.set_position(done);
+        bar.set_message(note.to_owned());
     }
 
     /// Removes the bar, so that other output can be printed.
-    pub fn clear(&mut self, err: &mut dyn Write) {
-        if self.drawn.take().is_some() {
-            let _ = write!(err, "\r\x1b[K");
-            let _ = err.flush();
-        }
+    pub fn clear(&mut self) {
+        self.bar = None;
     }
 }

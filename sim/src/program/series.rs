@@ -40,14 +40,14 @@ impl Series {
         };
         let (mut series, mut progress) = (Series::default(), Progress::new(console.terminal, seeds.count()));
         each_in_order(seeds, jobs, None, work, |seed, row| {
-            progress.clear(console.err);
+            progress.clear();
             print(console.out, &row)?;
             console.out.flush()?;
             series.add(seed, row);
-            progress.show(console.err, series.runs.len() as u64, "");
+            progress.show(series.runs.len() as u64, "");
             Ok(true)
         })?;
-        progress.clear(console.err);
+        progress.clear();
         Ok(series)
     }
 

@@ -59,7 +59,7 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     let (seeds, pairs) = (swarm.tally.runs, swarm.corpus.pairs());
     swarm.vary(args.budget.map(|budget| begun + budget))?;
     let Swarm { tally, corpus, mut progress, .. } = swarm;
-    progress.clear(console.err);
+    progress.clear();
     if seeds == 0 {
         return Err(CommandError::Usage("the time budget ended before the first seed was run".to_owned()));
     }
@@ -123,7 +123,7 @@ impl Swarm<'_, '_> {
                 if row.verdict == Verdict::Ok {
                     corpus.add(&run, &row.pairs);
                 } else {
-                    progress.clear(console.err);
+                    progress.clear();
                     report_failure(console, args, &run, &row)?;
                 }
                 for (_, (row, repro)) in in_order.put(number, (row, repro)) {
@@ -132,7 +132,7 @@ impl Swarm<'_, '_> {
                 console.out.flush()?;
             }
             let note = if tally.failed > 0 { format!(", {} failed", tally.failed) } else { String::new() };
-            progress.show(console.err, tally.runs, &note);
+            progress.show(tally.runs, &note);
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(in_order.rest().try_for_each(|(_, (row, repro))| args.format.row(console.out, None, &row, &repro))?)

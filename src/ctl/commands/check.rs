@@ -19,7 +19,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use super::widen;
 use crate::client::{Client, Log, Settings, block_on, never};
 use crate::flags::{Flag, Flags, Kind, flag};
-use crate::progress::{Bar, REFRESH};
+use crate::progress;
 use crate::{Context, Failure, code, emit, missing};
 
 pub static PERF_FLAGS: &[Flag] = &[
@@ -101,24 +101,12 @@ pub fn perf(context: &mut Context) -> Result<(), Failure> {
 
 /// Writes keys at a fixed rate until `end`, or until SIGINT.
 async fn write_at_rate(writers: &Arc<Writers>, rate: u64, end: Instant) -> Result<(), Failure> {
-    let bar = Arc::new(Bar::new(PERF_SECONDS));
-    bar.draw();
-    let seconds = bar.clone();
     let drawn = tokio::spawn(async move {
-        let mut redraw = interval(REFRESH);
-        redraw.tick().await;
+        let bar = progress::bar(PERF_SECONDS);
         for _ in 0..PERF_SECONDS {
-            let second = sleep_until(Instant::now() + Duration::from_secs(1));
-            tokio::pin!(second);
-            loop {
-                tokio::select! {
-                    () = &mut second => break,
-                    _ = redraw.tick() => seconds.draw(),
-                }
-            }
-            seconds.add_one();
+            sleep_until(Instant::now() + Duration::from_secs(1)).await;
+            bar.inc(1);
         }
-        seconds.finish();
     });
     let (over, is_over) = watch::channel(false);
     // Tickets enter this queue at the fixed rate, and a client takes one for each put. If the clients are too slow,
@@ -239,8 +227,7 @@ pub fn datascale(context: &mut Context) -> Result<(), Failure> {
 }
 
 async fn write_all(writers: &Arc<Writers>, puts: u64) {
-    let bar = Arc::new(Bar::new(puts));
-    bar.draw();
+    let bar = progress::bar(puts);
     let left = Arc::new(AtomicU64::new(puts));
     let mut tasks = JoinSet::new();
     for at in 0..writers.clients.len() {
@@ -248,19 +235,11 @@ async fn write_all(writers: &Arc<Writers>, puts: u64) {
         tasks.spawn(async move {
             while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
                 writers.put(at).await;
-                bar.add_one();
+                bar.inc(1);
             }
         });
     }
-    let mut redraw = interval(REFRESH);
-    redraw.tick().await;
-    loop {
-        tokio::select! {
-            task = tasks.join_next() => if task.is_none() { break },
-            _ = redraw.tick() => bar.draw(),
-        }
-    }
-    bar.finish();
+    while tasks.join_next().await.is_some() {}
 }
 
 /// The memory usage of the server at this endpoint, from its metrics.

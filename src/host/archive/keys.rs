@@ -1,5 +1,7 @@
 //! age's X25519 and post-quantum keys, as `age-keygen` prints them. No error repeats a text that may be a private key.
 
+#![expect(deprecated, reason = "`age-keygen` makes X25519 keys by default, and existing archives have them")]
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;

@@ -24,7 +24,6 @@ pub(super) use self::table::plain;
 use crate::client::{Settings, block_on};
 use crate::flags::{Flag, Kind, flag};
 use crate::printer::Format;
-use crate::progress::terminal_size;
 use crate::{Context, Failure, code, emit, missing};
 
 pub static FLAGS: &[Flag] = &[
@@ -66,7 +65,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     match format {
         Format::Simple => {
             // A file or a program gets whole lines.
-            let columns = terminal_size(libc::STDOUT_FILENO).map_or(usize::MAX, |(columns, _)| columns);
+            let columns = screen::terminal_size().map_or(usize::MAX, |(columns, _)| columns);
             emit((lines(&answers, columns).join("\n") + "\n").as_bytes());
         }
         _ => {

@@ -8,7 +8,6 @@ use tokio::io::AsyncReadExt;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::emit;
-use crate::progress::terminal_size;
 
 /// Opens the alternate screen, which has no history, and hides the cursor.
 const OPEN: &[u8] = b"\x1b[?1049h\x1b[?25l";
@@ -36,7 +35,7 @@ impl Screen {
 
     /// Replaces the display. `lines` receives the number of columns.
     pub(super) fn draw(&self, lines: impl FnOnce(usize) -> Vec<String>) {
-        let (columns, rows) = terminal_size(libc::STDOUT_FILENO).unwrap_or((80, 24));
+        let (columns, rows) = terminal_size().unwrap_or((80, 24));
         let mut lines = lines(columns);
         lines.truncate(rows);
         // Each line erases the rest of the former one, and the last one everything below.
@@ -83,4 +82,10 @@ async fn signalled(kind: SignalKind) {
         }
         Err(_) => pending().await,
     }
+}
+
+/// Columns and rows of standard output. `None` if it has no size.
+pub(super) fn terminal_size() -> Option<(usize, usize)> {
+    let size = rustix::termios::tcgetwinsize(std::io::stdout()).ok()?;
+    (size.ws_col > 0 && size.ws_row > 0).then(|| (size.ws_col.into(), size.ws_row.into()))
 }
