@@ -89,7 +89,7 @@ pub fn make(dir: &str, name: &str, years: i64, is_forced: bool) -> Result<Made, 
                   replaces it, after which nobody accepts its certificates any more";
     files::refuse_existing(&[&cert_file, &key_file], is_forced, advice)?;
     let key = keys::make(&KeyKind::P256)?;
-    let (subject, public_key) = (x509::common_name(&name), key.subject_public_key_info());
+    let (subject, public_key) = (x509::name(Some(&name))?, key.subject_public_key_info());
     let key_id = x509::key_id(&public_key);
     let content = Content {
         serial: &serial(&public_key),

@@ -73,20 +73,20 @@ pub fn issue(authority: &Authority, kind: Kind, request: &Request) -> Result<Mad
     let (asked_s, ca_end_s) = (years_after(now_s, request.years)?, authority.own().certificate.not_after_s);
     let key = keys::make(&KeyKind::P256)?;
     let public_key = key.subject_public_key_info();
-    let purposes: &[u64] = match kind {
+    let purposes: &[_] = match kind {
         // etcd's server is also a client of itself.
         Kind::Server | Kind::Peer => &[SERVER_AUTH, CLIENT_AUTH],
         Kind::Client => &[CLIENT_AUTH],
     };
     let mut extensions = vec![x509::constraints(false), x509::usage(TLS_USAGE), x509::purposes(purposes)];
     if !hosts.is_empty() {
-        extensions.push(x509::names(&hosts));
+        extensions.push(x509::names(&hosts)?);
     }
     let content = Content {
         serial: &serial(&public_key),
         not_before_s: now_s - CLOCK_TOLERANCE_S,
         not_after_s: asked_s.min(ca_end_s),
-        subject: &if request.is_nameless { x509::no_name() } else { x509::common_name(&name) },
+        subject: &x509::name((!request.is_nameless).then_some(&name))?,
         public_key: &public_key,
         key_id: &x509::key_id(&public_key),
         extensions: &extensions,

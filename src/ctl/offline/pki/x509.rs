@@ -6,7 +6,10 @@
 
 use std::net::IpAddr;
 
-use lockstep_core::calendar;
+use der::asn1::{Any, BitString, Ia5String, OctetString, Uint, Utf8StringRef};
+use der::oid::db::{rfc4519, rfc5280, rfc5912, rfc8410};
+use der::oid::{AssociatedOid, ObjectIdentifier};
+use der::{DateTime, Decode, Encode, Sequence};
 use lockstep_host::net::tls::details::{Extension, Revoked};
 use pem::{EncodeConfig, LineEnding, Pem};
 use rcgen::{
@@ -14,26 +17,21 @@ use rcgen::{
     SigningKey,
 };
 use sha2::{Digest, Sha256};
-use yasna::models::{ObjectIdentifier, TaggedDerValue};
-use yasna::tags::{TAG_GENERALIZEDTIME, TAG_OID, TAG_UTCTIME};
-use yasna::{DERWriter, DERWriterSeq, Tag, construct_der};
+use x509_cert::attr::AttributeTypeAndValue;
+use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{
+    AuthorityKeyIdentifier, BasicConstraints, CrlNumber, ExtendedKeyUsage, KeyUsage, KeyUsages, SubjectAltName,
+    SubjectKeyIdentifier,
+};
+use x509_cert::name::{RdnSequence, RelativeDistinguishedName};
+use x509_cert::spki::AlgorithmIdentifierOwned as Algorithm;
+use x509_cert::time::{Time, Validity};
+use x509_cert::{Version, ext};
 
-/// The last numbers of the identifiers of extensions, which all begin with 2.5.29.
-const SUBJECT_KEY_ID: u8 = 14;
-const KEY_USAGE: u8 = 15;
-const SUBJECT_ALTERNATIVE_NAME: u8 = 17;
-const BASIC_CONSTRAINTS: u8 = 19;
-const CRL_NUMBER: u8 = 20;
-const AUTHORITY_KEY_ID: u8 = 35;
-const EXTENDED_KEY_USAGE: u8 = 37;
-
-/// The purposes of a certificate: the last numbers of their identifiers, which begin with 1.3.6.1.5.5.7.3.
-pub(super) const SERVER_AUTH: u64 = 1;
-pub(super) const CLIENT_AUTH: u64 = 2;
-
-/// The bits of the key usage, and their number.
-pub(super) const CA_USAGE: (u8, usize) = (0b1000_0110, 7);
-pub(super) const TLS_USAGE: (u8, usize) = (0b1000_0000, 1);
+pub(super) const SERVER_AUTH: ObjectIdentifier = rfc5280::ID_KP_SERVER_AUTH;
+pub(super) const CLIENT_AUTH: ObjectIdentifier = rfc5280::ID_KP_CLIENT_AUTH;
+pub(super) const CA_USAGE: &[KeyUsages] = &[KeyUsages::DigitalSignature, KeyUsages::KeyCertSign, KeyUsages::CRLSign];
+pub(super) const TLS_USAGE: &[KeyUsages] = &[KeyUsages::DigitalSignature];
 
 /// Who signs.
 #[derive(Clone, Copy, Debug)]
@@ -67,28 +65,54 @@ pub(super) enum Host {
     Uri(String),
 }
 
+/// The library's own type would encode names and keys anew.
+#[derive(Sequence)]
+struct Certificate {
+    #[asn1(context_specific = "0")]
+    version: Version,
+    serial: Uint,
+    algorithm: Algorithm,
+    issuer: Any,
+    validity: Validity,
+    subject: Any,
+    public_key: Any,
+    #[asn1(context_specific = "3")]
+    extensions: ext::Extensions,
+}
+
+#[derive(Sequence)]
+struct RevocationList {
+    version: Version,
+    algorithm: Algorithm,
+    issuer: Any,
+    now: Time,
+    next: Time,
+    /// RFC 5280 forbids an empty sequence here.
+    revoked: Option<Vec<Revocation>>,
+    #[asn1(context_specific = "0")]
+    extensions: ext::Extensions,
+}
+
+#[derive(Sequence)]
+struct Revocation {
+    serial: Uint,
+    since: Time,
+}
+
 /// Returns a certificate in DER.
 pub(super) fn certificate(content: &Content<'_>, issuer: Issuer<'_>) -> Result<Vec<u8>, String> {
-    signed(issuer.key, |writer, algorithm| {
-        // The number of version 3.
-        writer.next().write_tagged(Tag::context(0), |writer| writer.write_u8(2));
-        writer.next().write_bigint_bytes(content.serial, true);
-        writer.next().write_der(algorithm);
-        writer.next().write_der(issuer.name);
-        writer.next().write_sequence(|writer| {
-            write_time(writer.next(), content.not_before_s);
-            write_time(writer.next(), content.not_after_s);
-        });
-        writer.next().write_der(content.subject);
-        writer.next().write_der(content.public_key);
-        writer.next().write_tagged(Tag::context(3), |writer| {
-            writer.write_sequence(|writer| {
-                content.extensions.iter().for_each(|extension| write_extension(writer.next(), extension));
-                let own = extension(SUBJECT_KEY_ID, false, |writer| writer.write_bytes(content.key_id));
-                write_extension(writer.next(), &own);
-                issuer.key_id.into_iter().for_each(|id| write_extension(writer.next(), &authority_key_id(id)));
-            });
-        });
+    signed(issuer.key, |algorithm| {
+        let own_id = extension(&SubjectKeyIdentifier(OctetString::new(content.key_id)?), false);
+        Ok(Certificate {
+            version: Version::V3,
+            serial: Uint::new(content.serial)?,
+            algorithm,
+            issuer: Any::from_der(issuer.name)?,
+            validity: Validity::new(time(content.not_before_s)?, time(content.not_after_s)?),
+            subject: Any::from_der(content.subject)?,
+            public_key: Any::from_der(content.public_key)?,
+            extensions: with_issuer(&[content.extensions, &[own_id]].concat(), issuer)?,
+        })
     })
 }
 
@@ -99,50 +123,30 @@ pub(super) fn revocation_list(
     next_s: i64,
     issuer: Issuer<'_>,
 ) -> Result<Vec<u8>, String> {
-    signed(issuer.key, |writer, algorithm| {
-        // The number of version 2.
-        writer.next().write_u8(1);
-        writer.next().write_der(algorithm);
-        writer.next().write_der(issuer.name);
-        write_time(writer.next(), now_s);
-        write_time(writer.next(), next_s);
-        // RFC 5280 forbids an empty sequence here.
-        if !revoked.is_empty() {
-            writer.next().write_sequence(|writer| {
-                for entry in revoked {
-                    writer.next().write_sequence(|writer| {
-                        writer.next().write_bigint_bytes(&entry.serial, true);
-                        write_time(writer.next(), entry.since_s);
-                    });
-                }
-            });
-        }
-        writer.next().write_tagged(Tag::context(0), |writer| {
-            writer.write_sequence(|writer| {
-                issuer.key_id.into_iter().for_each(|id| write_extension(writer.next(), &authority_key_id(id)));
-                write_extension(writer.next(), &extension(CRL_NUMBER, false, |writer| writer.write_i64(now_s)));
-            });
-        });
+    let entry = |it: &Revoked| Ok(Revocation { serial: Uint::new(&it.serial)?, since: time(it.since_s)? });
+    signed(issuer.key, |algorithm| {
+        Ok(RevocationList {
+            version: Version::V2,
+            algorithm,
+            issuer: Any::from_der(issuer.name)?,
+            now: time(now_s)?,
+            next: time(next_s)?,
+            revoked: (!revoked.is_empty())
+                .then(|| revoked.iter().map(entry).collect::<der::Result<_>>())
+                .transpose()?,
+            extensions: with_issuer(&[extension(&CrlNumber(Uint::new(&now_s.to_be_bytes())?), false)], issuer)?,
+        })
     })
 }
 
-/// A name without any parts.
-pub(super) fn no_name() -> Vec<u8> {
-    construct_der(|writer| writer.write_sequence(|_| ()))
-}
-
-/// A name that consists of a common name.
-pub(super) fn common_name(text: &str) -> Vec<u8> {
-    construct_der(|writer| {
-        writer.write_sequence(|writer| {
-            writer.next().write_set(|writer| {
-                writer.next().write_sequence(|writer| {
-                    writer.next().write_oid(&ObjectIdentifier::from_slice(&[2, 5, 4, 3]));
-                    writer.next().write_utf8_string(text);
-                });
-            });
-        });
-    })
+/// A name that consists of a common name, or has no parts.
+pub(super) fn name(common_name: Option<&str>) -> Result<Vec<u8>, String> {
+    let part = |text| {
+        let value = AttributeTypeAndValue { oid: rfc4519::CN, value: Utf8StringRef::new(text)?.into() };
+        RelativeDistinguishedName::try_from(vec![value])
+    };
+    let parts = common_name.into_iter().map(part).collect::<der::Result<Vec<_>>>();
+    parts.and_then(|parts| RdnSequence::from(parts).to_der()).map_err(failed)
 }
 
 /// The identifier of a new key.
@@ -152,49 +156,29 @@ pub(super) fn key_id(public_key: &[u8]) -> Vec<u8> {
 
 /// Whether an extension identifies the certificate's key or that of its issuer.
 pub(super) fn identifies_key(extension: &Extension) -> bool {
-    [SUBJECT_KEY_ID, AUTHORITY_KEY_ID].iter().any(|number| extension.id == [0x55, 0x1d, *number])
+    [SubjectKeyIdentifier::OID, AuthorityKeyIdentifier::OID].iter().any(|id| extension.id == id.as_bytes())
 }
 
 /// Whether the certificate may sign others.
-pub(super) fn constraints(is_ca: bool) -> Extension {
-    extension(BASIC_CONSTRAINTS, true, |writer| {
-        writer.write_sequence(|writer| {
-            if is_ca {
-                writer.next().write_bool(true);
-            }
-        });
-    })
+pub(super) fn constraints(ca: bool) -> Extension {
+    extension(&BasicConstraints { ca, path_len_constraint: None }, true)
 }
 
-pub(super) fn usage((bits, count): (u8, usize)) -> Extension {
-    extension(KEY_USAGE, true, |writer| writer.write_bitvec_bytes(&[bits], count))
+pub(super) fn usage(usages: &[KeyUsages]) -> Extension {
+    extension(&usages.iter().fold(KeyUsage(Default::default()), |all, one| KeyUsage(all.0 | *one)), true)
 }
 
-pub(super) fn purposes(purposes: &[u64]) -> Extension {
-    extension(EXTENDED_KEY_USAGE, false, |writer| {
-        writer.write_sequence(|writer| {
-            for purpose in purposes {
-                let id = ObjectIdentifier::from_slice(&[1, 3, 6, 1, 5, 5, 7, 3, *purpose]);
-                writer.next().write_oid(&id);
-            }
-        });
-    })
+pub(super) fn purposes(purposes: &[ObjectIdentifier]) -> Extension {
+    extension(&ExtendedKeyUsage(purposes.to_vec()), false)
 }
 
-pub(super) fn names(hosts: &[Host]) -> Extension {
-    extension(SUBJECT_ALTERNATIVE_NAME, false, |writer| {
-        writer.write_sequence(|writer| {
-            for host in hosts {
-                let (tag, bytes) = match host {
-                    Host::Name(name) => (2, name.as_bytes().to_vec()),
-                    Host::Uri(uri) => (6, uri.as_bytes().to_vec()),
-                    Host::Address(IpAddr::V4(address)) => (7, address.octets().to_vec()),
-                    Host::Address(IpAddr::V6(address)) => (7, address.octets().to_vec()),
-                };
-                writer.next().write_tagged_implicit(Tag::context(tag), |writer| writer.write_bytes(&bytes));
-            }
-        });
-    })
+pub(super) fn names(hosts: &[Host]) -> Result<Extension, String> {
+    let names = hosts.iter().map(|host| match host {
+        Host::Name(name) => Ia5String::new(name).map(GeneralName::DnsName),
+        Host::Uri(uri) => Ia5String::new(uri).map(GeneralName::UniformResourceIdentifier),
+        Host::Address(address) => Ok(GeneralName::from(*address)),
+    });
+    Ok(extension(&SubjectAltName(names.collect::<Result<_, _>>().map_err(failed)?), false))
 }
 
 /// Encodes blocks of the same kind, such as `CERTIFICATE`, as text.
@@ -203,72 +187,47 @@ pub(super) fn to_pem<'a>(label: &str, blocks: impl IntoIterator<Item = &'a [u8]>
     blocks.into_iter().map(|der| pem::encode_config(&Pem::new(label, der), config)).collect()
 }
 
-/// Signs the sequence that `write` writes. Its second argument is the algorithm of the signature.
-fn signed(key: &KeyPair, write: impl FnOnce(&mut DERWriterSeq<'_>, &[u8])) -> Result<Vec<u8>, String> {
-    let algorithm = algorithm(key)?;
-    let content = construct_der(|writer| writer.write_sequence(|writer| write(writer, &algorithm)));
-    let signature = key.sign(&content).map_err(|error| format!("cannot sign with the key of the CA: {error}"))?;
-    Ok(construct_der(|writer| {
-        writer.write_sequence(|writer| {
-            writer.next().write_der(&content);
-            writer.next().write_der(&algorithm);
-            writer.next().write_bitvec_bytes(&signature, signature.len() * 8);
-        });
-    }))
-}
-
-/// The identifier of the algorithm with which a key signs.
-fn algorithm(key: &KeyPair) -> Result<Vec<u8>, String> {
-    let known: [(_, &[u64]); 5] = [
-        (&PKCS_RSA_SHA256, &[1, 2, 840, 113_549, 1, 1, 11]),
-        (&PKCS_ECDSA_P256_SHA256, &[1, 2, 840, 10_045, 4, 3, 2]),
-        (&PKCS_ECDSA_P384_SHA384, &[1, 2, 840, 10_045, 4, 3, 3]),
-        (&PKCS_ECDSA_P521_SHA512, &[1, 2, 840, 10_045, 4, 3, 4]),
-        (&PKCS_ED25519, &[1, 3, 101, 112]),
+/// Signs what `content` returns for the algorithm of the signature.
+fn signed<T: Encode>(key: &KeyPair, content: impl FnOnce(Algorithm) -> der::Result<T>) -> Result<Vec<u8>, String> {
+    let known = [
+        // The standard requires this parameter for RSA, and forbids it for the others.
+        (&PKCS_RSA_SHA256, rfc5912::SHA_256_WITH_RSA_ENCRYPTION, Some(Any::null())),
+        (&PKCS_ECDSA_P256_SHA256, rfc5912::ECDSA_WITH_SHA_256, None),
+        (&PKCS_ECDSA_P384_SHA384, rfc5912::ECDSA_WITH_SHA_384, None),
+        (&PKCS_ECDSA_P521_SHA512, rfc5912::ECDSA_WITH_SHA_512, None),
+        (&PKCS_ED25519, rfc8410::ID_ED_25519, None),
     ];
-    let found = known.iter().find(|(algorithm, _)| key.is_compatible(algorithm));
-    let (algorithm, id) = found.ok_or("cannot sign with this kind of key: use an RSA, ECDSA or Ed25519 key")?;
-    Ok(construct_der(|writer| {
-        writer.write_sequence(|writer| {
-            writer.next().write_oid(&ObjectIdentifier::from_slice(id));
-            // The standard requires this for RSA, and forbids it for the others.
-            if **algorithm == PKCS_RSA_SHA256 {
-                writer.next().write_null();
-            }
-        });
-    }))
-}
-
-fn authority_key_id(id: &[u8]) -> Extension {
-    extension(AUTHORITY_KEY_ID, false, |writer| {
-        writer.write_sequence(|writer| {
-            writer.next().write_tagged_implicit(Tag::context(0), |writer| writer.write_bytes(id));
-        });
-    })
-}
-
-fn extension(number: u8, is_critical: bool, write: impl FnOnce(DERWriter<'_>)) -> Extension {
-    Extension { id: vec![0x55, 0x1d, number], is_critical, value: construct_der(write) }
-}
-
-fn write_extension(writer: DERWriter<'_>, extension: &Extension) {
-    writer.write_sequence(|writer| {
-        let id = TaggedDerValue::from_tag_and_bytes(TAG_OID, extension.id.clone());
-        writer.next().write_tagged_der(&id);
-        if extension.is_critical {
-            writer.next().write_bool(true);
-        }
-        writer.next().write_bytes(&extension.value);
-    });
-}
-
-/// Writes a date as RFC 5280 requires: until 2049, years have two digits.
-fn write_time(writer: DERWriter<'_>, unix_s: i64) {
-    let time = calendar::of_unix(unix_s);
-    let digits = time.strftime("%Y%m%d%H%M%SZ").to_string();
-    let (tag, digits) = match time.year() {
-        1950..=2049 => (TAG_UTCTIME, &digits[2..]),
-        _ => (TAG_GENERALIZEDTIME, &digits[..]),
+    let found = known.into_iter().find(|(algorithm, ..)| key.is_compatible(algorithm));
+    let (_, oid, parameters) = found.ok_or("cannot sign with this kind of key: use an RSA, ECDSA or Ed25519 key")?;
+    let algorithm = Algorithm { oid, parameters };
+    let content = content(algorithm.clone()).and_then(|content| content.to_der()).map_err(failed)?;
+    let signature = key.sign(&content).map_err(|error| format!("cannot sign with the key of the CA: {error}"))?;
+    let whole = || {
+        let signature = Any::encode_from(&BitString::from_bytes(&signature)?)?;
+        [Any::from_der(&content)?, Any::encode_from(&algorithm)?, signature].to_der()
     };
-    writer.write_tagged_der(&TaggedDerValue::from_tag_and_bytes(tag, digits.into()));
+    whole().map_err(failed)
+}
+
+fn extension<T: AssociatedOid + Encode>(value: &T, is_critical: bool) -> Extension {
+    Extension { id: T::OID.as_bytes().to_vec(), is_critical, value: value.to_der().expect("a short value") }
+}
+
+/// These extensions, and the one that identifies the issuer's key.
+fn with_issuer(extensions: &[Extension], issuer: Issuer<'_>) -> der::Result<ext::Extensions> {
+    let id = issuer.key_id.map(OctetString::new).transpose()?;
+    let id = id.map(|id| extension(&AuthorityKeyIdentifier { key_identifier: Some(id), ..Default::default() }, false));
+    let convert = |Extension { id, is_critical, value }: &Extension| {
+        let (extn_id, extn_value) = (ObjectIdentifier::from_bytes(id)?, OctetString::new(&value[..])?);
+        Ok(ext::Extension { extn_id, critical: *is_critical, extn_value })
+    };
+    extensions.iter().chain(&id).map(convert).collect()
+}
+
+fn time(unix_s: i64) -> der::Result<Time> {
+    DateTime::from_unix_duration(std::time::Duration::from_secs(unix_s.max(0) as u64)).map(Time::from)
+}
+
+fn failed(error: der::Error) -> String {
+    format!("cannot encode the certificate: {error}")
 }
