@@ -274,7 +274,7 @@ impl fmt::Display for Exception {
 
 impl Exception {
     /// Whether a line that begins with this word is an exception.
-    pub fn is_head(word: &str) -> bool {
+    pub(crate) fn is_head(word: &str) -> bool {
         let is_stage = Stage::ALL.iter().any(|stage| stage.name() == word);
         is_stage
             || WITHOUT_MEMBER.contains(&word)

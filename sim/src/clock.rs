@@ -67,12 +67,6 @@ impl Clock {
         (1_000 + self.drift_permille).clamp(SLOWEST_PERMILLE, FASTEST_PERMILLE) as u64
     }
 
-    /// The sum of the temporary offsets ([`Clock::shift`]); negative if they set the clock back. Drifts and jumps
-    /// do not count.
-    pub fn offset_ms(&self) -> i64 {
-        self.offset_us / 1_000
-    }
-
     /// Whether no fault alters the clock's speed or reading now, and the clock does not stand still after one.
     pub(crate) fn is_steady(&self, now_us: u64) -> bool {
         self.drift_permille == 0 && self.offset_us == 0 && self.unshifted_us(now_us) >= self.floor_us

@@ -22,7 +22,7 @@ struct Txn<'a> {
 }
 
 /// One JSON object a line, for the model in `sim/porcupine/`.
-pub fn porcupine(timeline: &Timeline) -> String {
+pub(crate) fn porcupine(timeline: &Timeline) -> String {
     let line = |Txn { span, answer, reads, writes }| {
         let (returned_us, revision) = Option::unzip(answer);
         let object = json!({

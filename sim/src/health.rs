@@ -33,12 +33,12 @@ impl Health {
         self.members.get(&member).copied().unwrap_or(Condition::Healthy)
     }
 
-    pub fn link(&self, from: u64, to: u64) -> LinkState {
+    pub(crate) fn link(&self, from: u64, to: u64) -> LinkState {
         self.links.get(&(from, to)).copied().unwrap_or(LinkState::Healthy)
     }
 
     /// Whether the links between two members are healthy in both directions.
-    pub fn connects(&self, one: u64, other: u64) -> bool {
+    pub(crate) fn connects(&self, one: u64, other: u64) -> bool {
         !self.links.contains_key(&(one, other)) && !self.links.contains_key(&(other, one))
     }
 }

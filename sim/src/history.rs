@@ -124,14 +124,14 @@ impl Operation {
     }
 
     /// Whether this is a serializable read: any member answers it from its own state, however old that is.
-    pub fn is_serializable(&self) -> bool {
+    pub(crate) fn is_serializable(&self) -> bool {
         matches!(self, Operation::Get { serializable: true, .. } | Operation::Range { serializable: true, .. })
     }
 
     /// Whether a response to this operation proves that the client's member can reach a majority. A compaction does
     /// not count: even a healthy cluster may refuse it, and a refusal proves nothing. Operations on watches, leases
     /// and locks do not count, because many of them are answered by the client's own member alone, or not at all.
-    pub fn shows_progress(&self) -> bool {
+    pub(crate) fn shows_progress(&self) -> bool {
         !self.is_serializable() && !self.is_session() && !matches!(self, Operation::Compact { .. })
     }
 

@@ -13,7 +13,7 @@ use lockstep_proto::etcdserverpb::LeaseTimeToLiveResponse;
 use crate::facts::{Fact, KeeperFact};
 
 /// A lease keeper with the state of the thread that drives it.
-pub struct Keeping {
+pub(crate) struct Keeping {
     pub(crate) keeper: Keeper,
     /// The read-index rounds that the keeper waits for. The key is the id of the read that began the round, and the
     /// value is the term in which the round must confirm this member as leader.
@@ -29,7 +29,7 @@ pub struct Keeping {
 }
 
 impl Keeping {
-    pub fn new(settings: Settings) -> Keeping {
+    pub(crate) fn new(settings: Settings) -> Keeping {
         Keeping {
             keeper: Keeper::new(settings),
             rounds: BTreeMap::new(),
@@ -41,7 +41,7 @@ impl Keeping {
         }
     }
 
-    pub fn changed(&mut self, now: Instant, changes: &[Change]) {
+    pub(crate) fn changed(&mut self, now: Instant, changes: &[Change]) {
         if !changes.is_empty() {
             self.keeper.changed(now, changes);
             self.facts.push((now, KeeperFact::Changed(changes.to_vec())));
@@ -50,13 +50,13 @@ impl Keeping {
     }
 
     /// Whether the keeper has work for its next step.
-    pub fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         self.is_due
     }
 
     /// Makes the next step due if the member has become leader or lost the leadership, or if the time has come to
     /// revoke or checkpoint a lease. Must be called at regular intervals.
-    pub fn beat(&mut self, now: Instant, status: &Status) {
+    pub(crate) fn beat(&mut self, now: Instant, status: &Status) {
         self.observe(now, status);
         let is_news = self.keeper.leads() != self.led;
         self.is_due |= is_news || self.keeper.wake_at(now).is_some_and(|at| at <= now);
@@ -64,7 +64,7 @@ impl Keeping {
     }
 
     /// Does one step of the keeper's thread. The caller must carry out the returned effects.
-    pub fn work(&mut self, now: Instant, status: &Status) -> Vec<Effect> {
+    pub(crate) fn work(&mut self, now: Instant, status: &Status) -> Vec<Effect> {
         self.observe(now, status);
         let (mut effects, mut is_confirmed) = (Vec::new(), false);
         for term in std::mem::take(&mut self.confirmed) {
@@ -83,13 +83,13 @@ impl Keeping {
     }
 
     /// Registers a read that was requested to confirm that this member leads `term`.
-    pub fn asked(&mut self, read: u64, term: u64) {
+    pub(crate) fn asked(&mut self, read: u64, term: u64) {
         self.rounds.insert(read, term);
     }
 
     /// Processes the answer to a read. `led` is the term in which the read's round has confirmed this member as
     /// leader; `None` if it is not the leader. Returns whether the keeper had requested this read.
-    pub fn answered(&mut self, read: u64, led: Option<u64>) -> bool {
+    pub(crate) fn answered(&mut self, read: u64, led: Option<u64>) -> bool {
         let Some(term) = self.rounds.remove(&read) else { return false };
         if led == Some(term) {
             self.confirmed.insert(term);
@@ -129,18 +129,18 @@ impl Keeping {
         self.facts.drain(..).map(|(now, fact)| Fact::Keeper(now, fact))
     }
 
-    pub fn renew(&mut self, now: Instant, lease: i64, term: u64) -> Renewal {
+    pub(crate) fn renew(&mut self, now: Instant, lease: i64, term: u64) -> Renewal {
         let renewal = self.keeper.renew(now, lease, term);
         self.is_due |= renewal == Renewal::Later;
         renewal
     }
 
-    pub fn time_to_live(&mut self, now: Instant, lease: i64, term: u64) -> TimeToLive {
+    pub(crate) fn time_to_live(&mut self, now: Instant, lease: i64, term: u64) -> TimeToLive {
         self.keeper.time_to_live(now, lease, term)
     }
 
     /// Whether pending lease requests should be tried again. Resets the flag.
-    pub fn take_news(&mut self) -> bool {
+    pub(crate) fn take_news(&mut self) -> bool {
         std::mem::take(&mut self.has_news)
     }
 

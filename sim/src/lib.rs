@@ -1,6 +1,10 @@
 //! Deterministic simulation of whole Lockstep clusters. A run takes place in a single event loop, and a seed or a
 //! scenario file determines it completely.
 //!
+//! [`world::run_with`] plays a [`scenario::Scenario`] or a seed. Your own [`fault::Fault`], [`workload::Work`] and
+//! [`check::Checker`] can take part: `examples/` has two programs. Hidden modules serve `lockstep-lab` and the tests,
+//! and change freely. These are the parts of the source:
+//!
 //! ```text
 //! world     the simulated cluster: members, network, clients  world/ machine.rs knobs.rs network.rs choices.rs …
 //! fault     the faults of a run, one file per kind            fault/ links.rs
@@ -37,44 +41,64 @@
 //!   first event that differs.
 //! * The trace hash is the SHA-256 of the trace.
 
+#[doc(hidden)]
 pub mod bucket;
 pub mod check;
+#[doc(hidden)]
 pub mod choices;
+#[doc(hidden)]
 pub mod clock;
+#[doc(hidden)]
 pub mod director;
 pub mod disk;
+#[doc(hidden)]
 pub mod explain;
+#[doc(hidden)]
 pub mod export;
+#[doc(hidden)]
 pub mod facts;
 pub mod fault;
 pub mod figures;
+#[doc(hidden)]
 pub mod health;
 pub mod history;
 pub mod knobs;
-pub mod lease_driver;
+pub(crate) mod lease_driver;
+#[doc(hidden)]
 pub mod links;
 mod machine;
+#[doc(hidden)]
 pub mod marks;
+#[doc(hidden)]
 pub mod member;
 pub mod network;
+#[doc(hidden)]
 pub mod notation;
 pub mod ops;
-pub mod profiler;
+pub(crate) mod profiler;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods)]
+#[doc(hidden)]
 pub mod program;
+#[doc(hidden)]
 pub mod quiet_cluster;
 pub mod random;
 pub mod report;
-pub mod requests;
+pub(crate) mod requests;
+#[doc(hidden)]
 pub mod restored;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods)]
+#[doc(hidden)]
 pub mod runner;
 pub mod scenario;
+#[doc(hidden)]
 pub mod scripted_cluster;
+#[doc(hidden)]
 pub mod shrink;
+#[doc(hidden)]
 pub mod timeline;
+#[doc(hidden)]
 pub mod trace;
-pub mod watch_driver;
+pub(crate) mod watch_driver;
 pub mod words;
 pub mod workload;
 pub mod world;

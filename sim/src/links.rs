@@ -28,13 +28,13 @@ impl Links {
         links.ok_or_else(|| format!("{word:?} is not links like 1->2, 3->* or 1,2->3"))
     }
 
-    pub fn covers(&self, from: u64, to: u64) -> bool {
+    pub(crate) fn covers(&self, from: u64, to: u64) -> bool {
         from != to && self.from.has(from) && self.to.has(to)
     }
 
     /// Lists the single links that `self` stands for in a cluster of the members `ids`, as pairs of sender and
     /// receiver.
-    pub fn pairs(&self, ids: &[u64]) -> Vec<(u64, u64)> {
+    pub(crate) fn pairs(&self, ids: &[u64]) -> Vec<(u64, u64)> {
         let all = ids.iter().flat_map(|from| ids.iter().map(move |to| (*from, *to)));
         all.filter(|(from, to)| self.covers(*from, *to)).collect()
     }

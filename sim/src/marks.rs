@@ -29,7 +29,7 @@ pub(crate) type Pairs = BTreeMap<(&'static str, &'static str), u64>;
 
 /// Events that reports count in addition to faults. Most are operator commands or their effects. Each has a name
 /// for the report, and the mark that counts it.
-pub const OPERATIONS: &[(&str, &str)] = &[
+pub(crate) const OPERATIONS: &[(&str, &str)] = &[
     ("compaction", "compaction finished"),
     ("snapshot installed", "received snapshot installed"),
     ("defragmentation", "store defragmented"),

@@ -81,7 +81,7 @@ pub fn entry(e: &Entry) -> String {
     format!("{}/{} {}", e.term(), e.index(), entry_data(e))
 }
 
-pub fn entry_data(e: &Entry) -> String {
+pub(crate) fn entry_data(e: &Entry) -> String {
     match e.r#type() {
         EntryType::EntryNormal if e.data().is_empty() => "empty".into(),
         EntryType::EntryNormal => InternalRaftRequest::decode(e.data()).map_or("unreadable".into(), |r| request(&r)),
@@ -143,11 +143,11 @@ pub fn reply(result: &Result<Response, EtcdError>) -> String {
     format!("{name} rev:{}", header.as_ref().map_or(0, |h| h.revision))
 }
 
-pub fn hard_state(state: &HardState) -> String {
+pub(crate) fn hard_state(state: &HardState) -> String {
     format!("Term:{} Vote:{:x} Commit:{}", state.term(), state.vote(), state.commit())
 }
 
-pub fn persist(persist: &Persist) -> String {
+pub(crate) fn persist(persist: &Persist) -> String {
     let mut out = format!("#{} {}", persist.number, hard_state(&persist.hard_state));
     if let Some(mark) = persist.snapshot {
         push(&mut out, format_args!(" Snapshot:{}/{}", mark.term, mark.index));

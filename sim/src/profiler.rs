@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Part {
+pub(crate) enum Part {
     Loop,
     Consensus,
     Log,
@@ -25,7 +25,7 @@ pub enum Part {
 }
 
 impl Part {
-    pub const ALL: [Part; 11] = [
+    pub(crate) const ALL: [Part; 11] = [
         Part::Loop,
         Part::Consensus,
         Part::Log,
@@ -39,7 +39,7 @@ impl Part {
         Part::Trace,
     ];
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Part::Loop => "event loop",
             Part::Consensus => "members: consensus",
@@ -66,10 +66,10 @@ thread_local! {
 /// The guard that [`inside`] returns. While the guard exists, its thread counts as inside the given part. When the
 /// guard is dropped, the previous part is current again.
 #[must_use]
-pub struct Inside(Option<u8>);
+pub(crate) struct Inside(Option<u8>);
 
 #[inline]
-pub fn inside(part: Part) -> Inside {
+pub(crate) fn inside(part: Part) -> Inside {
     Inside(IS_WATCHED.get().then(|| CURRENT.swap(part as u8, Ordering::Relaxed)))
 }
 
@@ -84,11 +84,11 @@ impl Drop for Inside {
 
 /// Selects the calling thread for profiling. At most one thread may be selected at a time, because there is only
 /// one variable for the published part.
-pub fn watch_this_thread() {
+pub(crate) fn watch_this_thread() {
     IS_WATCHED.set(true);
 }
 
 /// The part that the profiled thread is executing now.
-pub fn sample() -> Part {
+pub(crate) fn sample() -> Part {
     Part::ALL[usize::from(CURRENT.load(Ordering::Relaxed))]
 }

@@ -145,12 +145,12 @@ impl QuietCluster {
     }
 
     /// See [`SimMember::grant_any`].
-    pub fn grant_any(&mut self, id: u64, ttl_s: i64) -> Option<(i64, u64)> {
+    pub(crate) fn grant_any(&mut self, id: u64, ttl_s: i64) -> Option<(i64, u64)> {
         self.members.get_mut(&id)?.grant_any(ttl_s, Instant(self.now.0 + 60_000))
     }
 
     /// The stamps of the proposals that members have forwarded.
-    pub fn stamps(&self) -> &BTreeSet<Stamp> {
+    pub(crate) fn stamps(&self) -> &BTreeSet<Stamp> {
         &self.stamps
     }
 

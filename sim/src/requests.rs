@@ -117,7 +117,7 @@ impl Operation {
 /// The error's gRPC code decides this, as for a real client. After `Unavailable`, `Canceled` or `DeadlineExceeded`,
 /// the request may be in some member's log. Most other errors mean that the request was rejected, either before it
 /// was proposed or when it was applied.
-pub fn leaves_it_open(error: EtcdError) -> bool {
+pub(crate) fn leaves_it_open(error: EtcdError) -> bool {
     match error.code() {
         Code::Canceled | Code::DeadlineExceeded | Code::Unavailable | Code::DataLoss => true,
         Code::ResourceExhausted => error == EtcdError::NoSpaceLeft,

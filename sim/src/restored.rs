@@ -26,10 +26,10 @@ use crate::scripted_cluster::put;
 pub const PREFIX: &str = "saved/";
 
 /// The nonce of members that have former clients, and that of the members which they replace.
-pub const NONCE: Nonce = Nonce(0xd1b5_4a32_d192_ed03);
+pub(crate) const NONCE: Nonce = Nonce(0xd1b5_4a32_d192_ed03);
 const FORMER_NONCE: Nonce = Nonce(0x9e37_79b9_7f4a_7c15);
 /// The TTL of the leases whose ids the members choose.
-pub const LEASE_TTL_S: i64 = 3;
+pub(crate) const LEASE_TTL_S: i64 = 3;
 
 /// The ids that the former cluster has used.
 #[derive(Clone, Debug, Default)]
@@ -48,7 +48,7 @@ pub fn saved(puts: u64) -> Vec<u8> {
 
 /// Like [`saved`], for a cluster with the same members as the restored one. After the snapshot, it grants a lease to
 /// each former client.
-pub fn outlived(knobs: &Knobs) -> (Vec<u8>, Former) {
+pub(crate) fn outlived(knobs: &Knobs) -> (Vec<u8>, Former) {
     let mut cluster = QuietCluster::new(&Setup { members: knobs.members, nonce: FORMER_NONCE, ..Setup::default() });
     let mut former = Former::default();
     let database = save(&mut cluster, knobs.restored_puts, &mut former.requests);

@@ -4,7 +4,7 @@
 //! The simulation is a plain loop over its own event queue, and needs no runtime. The madsim runtime is used
 //! because some dependency may read the system's clock, ask for random bytes, use a `HashMap` with a random hasher,
 //! or start a thread. Inside the runtime, the clock and all random bytes are derived from the seed, and new threads
-//! are refused. Outside of it, as in [`run_bare`], dependencies get the machine's real clock, random bytes and
+//! are refused. Outside of it, dependencies get the machine's real clock, random bytes and
 //! threads. So hidden nondeterminism shows as a difference between a run inside and a run outside of madsim, or
 //! between runs in two processes. `lockstep-sim check` looks for such differences.
 //!
@@ -41,7 +41,7 @@ pub fn run(script: Script, options: Options) -> Report {
 
 /// Like [`run`], with the figures.
 #[cfg(madsim)]
-pub fn measure(script: Script, options: Options) -> Run {
+pub(crate) fn measure(script: Script, options: Options) -> Run {
     use std::time::Duration;
 
     use madsim::runtime::Runtime;
@@ -81,14 +81,8 @@ pub fn measure(script: Script, options: Options) -> Run {
 
 /// Like [`run`], with the figures.
 #[cfg(not(madsim))]
-pub fn measure(script: Script, options: Options) -> Run {
+pub(crate) fn measure(script: Script, options: Options) -> Run {
     measure_bare(script, options)
-}
-
-/// Like [`run`], but outside of madsim in every build. The traces of both are equal unless something is
-/// nondeterministic.
-pub fn run_bare(script: Script, options: Options) -> Report {
-    measure_bare(script, options).report
 }
 
 pub(crate) fn measure_bare(script: Script, options: Options) -> Run {

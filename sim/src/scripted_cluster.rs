@@ -73,7 +73,7 @@ impl Slot {
 }
 
 impl ScriptedCluster {
-    pub const HELP: &str = "\
+    pub(crate) const HELP: &str = "\
 cluster N [name=value ...]     N members, booted, with the bootstrap entries applied; options: see `fn cluster`
 tick ID [COUNT]                COUNT ticks of its clock (1 by default)
 campaign ID                    ticks until the member asks for (pre-)votes
@@ -670,7 +670,7 @@ pub fn put(key: &str, value: &str) -> InternalRaftRequest {
 }
 
 /// The request for a txn that puts `new` if the key's value is `old`.
-pub fn compare_and_swap(key: &str, old: &str, new: &str) -> InternalRaftRequest {
+pub(crate) fn compare_and_swap(key: &str, old: &str, new: &str) -> InternalRaftRequest {
     let put = PutRequest { key: bytes(key), value: bytes(new), ..Default::default() };
     let success = vec![op(request_op::Request::RequestPut(put))];
     let txn = TxnRequest { compare: vec![holds(key, Some(old))], success, failure: vec![] };

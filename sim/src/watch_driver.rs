@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use lockstep_core::member::apply::Change;
 use lockstep_core::member::watch::{
-    Driver, Effect, Feed, Input, Options, Response, Step, StreamId, Subscriber, Totals, Watchers,
+    Driver, Effect, Feed, Input, Options, Response, Step, StreamId, Subscriber, Watchers,
 };
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
@@ -31,7 +31,7 @@ pub struct StreamResponse {
 }
 
 /// A watch machine, and the published changes that it has not processed yet.
-pub struct Watching {
+pub(crate) struct Watching {
     subscriber: Subscriber,
     streams: BTreeSet<StreamId>,
     thread: Thread,
@@ -67,7 +67,7 @@ impl Watching {
         self
     }
 
-    pub fn new(options: Options, member: u64) -> Watching {
+    pub(crate) fn new(options: Options, member: u64) -> Watching {
         let feed = Arc::new(Feed::with_backlog(1, 0, BACKLOG));
         let watchers = Watchers::new(options, ChaCha8Rng::seed_from_u64(member));
         let thread = Thread {
@@ -91,7 +91,7 @@ impl Watching {
 
     /// Queues the changes that the apply machine publishes. Never blocks: if too many changes wait, the new ones
     /// are dropped.
-    pub fn publish(&mut self, view: &Arc<View>, changes: &Arc<[Change]>) {
+    pub(crate) fn publish(&mut self, view: &Arc<View>, changes: &Arc<[Change]>) {
         let thread = &mut self.thread;
         thread.compacted = view.compact_rev();
         if self.streams.is_empty() {
@@ -102,20 +102,16 @@ impl Watching {
     }
 
     /// The number of steps that [`Watching::work`] can do for published views, and whether other work is due.
-    pub fn waiting(&self) -> (usize, bool) {
+    pub(crate) fn waiting(&self) -> (usize, bool) {
         let views = if self.thread.is_woken { self.thread.feed.waiting(LANE) + 1 } else { 0 };
         (views, self.thread.is_catch_up_due || self.subscriber.owes_early_progress())
     }
 
-    pub fn has_streams(&self) -> bool {
+    pub(crate) fn has_streams(&self) -> bool {
         !self.streams.is_empty()
     }
 
-    pub fn totals(&self) -> Totals {
-        self.subscriber.watchers().totals()
-    }
-
-    pub fn open(&mut self, now: Instant, stream: StreamId, newest: &Arc<View>) {
+    pub(crate) fn open(&mut self, now: Instant, stream: StreamId, newest: &Arc<View>) {
         if self.streams.is_empty() {
             // The first view of a process is not published.
             self.publish(newest, &Arc::default());
@@ -124,21 +120,21 @@ impl Watching {
         self.step(now, Input::Open { stream });
     }
 
-    pub fn close(&mut self, now: Instant, stream: StreamId) {
+    pub(crate) fn close(&mut self, now: Instant, stream: StreamId) {
         self.streams.remove(&stream);
         self.step(now, Input::Close { stream });
     }
 
-    pub fn request(&mut self, now: Instant, stream: StreamId, request: WatchRequest, newest: i64) {
+    pub(crate) fn request(&mut self, now: Instant, stream: StreamId, request: WatchRequest, newest: i64) {
         self.step(now, Input::Request { stream, request, newest });
     }
 
-    pub fn taken(&mut self, now: Instant, stream: StreamId, charge: usize) {
+    pub(crate) fn taken(&mut self, now: Instant, stream: StreamId, charge: usize) {
         self.step(now, Input::Taken { stream, charge });
     }
 
     /// Processes the first `count` entries of the queue, and then does one step of catching up if that is due.
-    pub fn work(&mut self, now: Instant, count: usize, newest: &Arc<View>) {
+    pub(crate) fn work(&mut self, now: Instant, count: usize, newest: &Arc<View>) {
         self.thread.now = now;
         if self.thread.is_woken {
             self.thread.is_woken = self.subscriber.work(now, count, &mut self.thread);
@@ -151,12 +147,12 @@ impl Watching {
         }
     }
 
-    pub fn tick(&mut self, now: Instant, _newest: &Arc<View>) {
+    pub(crate) fn tick(&mut self, now: Instant, _newest: &Arc<View>) {
         self.step(now, Input::Tick);
     }
 
     /// The responses since the last call, in order.
-    pub fn take_told(&mut self) -> Vec<StreamResponse> {
+    pub(crate) fn take_told(&mut self) -> Vec<StreamResponse> {
         std::mem::take(&mut self.thread.told)
     }
 

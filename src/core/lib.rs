@@ -15,7 +15,8 @@
 //! ports     Clock, Network, Disk, Dice, Bucket: a member's interfaces to its environment
 //! ```
 //!
-//! Every module may use [`calendar`] for dates, [`base64`], [`text`], [`bit_flip`], and three modules for the simulator:
+//! Every module may use [`calendar`] for dates, [`base64`], [`text`], [`bit_flip`], and three modules for the
+//! simulator:
 //! [`mod@mutation`], [`marks`] and `tunable`. Without the feature `simulation`, no mutation is compiled in.
 //!
 //! # Assertions

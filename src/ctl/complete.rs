@@ -9,8 +9,8 @@ use crate::offline::pki::issue;
 use crate::tree::{self, Command};
 
 /// The hidden command that the completion scripts run.
-pub const COMMAND: &str = "__complete";
-pub const SHELLS: [&str; 4] = ["bash", "zsh", "fish", "powershell"];
+pub(crate) const COMMAND: &str = "__complete";
+pub(crate) const SHELLS: [&str; 4] = ["bash", "zsh", "fish", "powershell"];
 
 /// Commands that accept only certain arguments, each with these arguments.
 const ARGUMENTS: &[(&str, &[&str])] = &[("completion", &SHELLS), ("issue", &issue::Kind::NAMES)];
@@ -24,7 +24,7 @@ const VALUES: &[(&str, &[&str])] = &[
     ("load", &["s", "m", "l", "xl"]),
 ];
 
-pub fn candidates(root: &'static Command, words: &[Vec<u8>]) -> Vec<u8> {
+pub(crate) fn candidates(root: &'static Command, words: &[Vec<u8>]) -> Vec<u8> {
     let Some((typed, before)) = words.split_last() else { return Vec::new() };
     // PowerShell before 7.3 cannot pass an empty argument, so its script passes two quotes.
     let typed = String::from_utf8_lossy(if typed == b"\"\"" { b"" } else { typed });

@@ -36,7 +36,7 @@ pub async fn run(words: &[Vec<u8>], variables: Vec<(&'static str, String)>, how:
 }
 
 /// Like [`run`]. If there is a `lost`, the command may run only until that returns a reason, or this program ends.
-pub async fn run_while(
+pub(crate) async fn run_while(
     words: &[Vec<u8>],
     variables: Vec<(&'static str, String)>,
     how: Variables,
@@ -106,18 +106,18 @@ fn status_text(status: ExitStatus) -> String {
 
 /// Catches SIGINT and SIGTERM, so that `lock` and `elect` can delete their key before the program ends.
 #[derive(Debug)]
-pub struct Signals {
+pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
 }
 
 impl Signals {
-    pub fn listen() -> Result<Signals, Failure> {
+    pub(crate) fn listen() -> Result<Signals, Failure> {
         let on = |kind| signal(kind).map_err(|why| Failure::new(code::ERROR, why.to_string()));
         Ok(Signals { interrupt: on(SignalKind::interrupt())?, terminate: on(SignalKind::terminate())? })
     }
 
-    pub async fn next(&mut self) {
+    pub(crate) async fn next(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}

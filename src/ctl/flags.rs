@@ -1,3 +1,4 @@
 //! The flags of `lockstepctl`.
 
-pub use lockstep_host::pflag::{Flag, Flags, Kind, flag, flag_short, to_bytes};
+pub(crate) use lockstep_host::pflag::flag_short;
+pub use lockstep_host::pflag::{Flag, Flags, Kind, flag, to_bytes};

@@ -6,7 +6,7 @@
 
 pub mod client;
 pub mod commands;
-pub mod complete;
+pub(crate) mod complete;
 mod discovery;
 pub mod exec;
 pub mod flags;
@@ -15,8 +15,8 @@ mod kubernetes_secrets;
 mod missing;
 pub mod offline;
 pub mod output;
-pub mod printer;
-pub mod progress;
+pub(crate) mod printer;
+pub(crate) mod progress;
 pub mod tree;
 mod v2;
 
@@ -31,12 +31,13 @@ use commands::{
     snapshot, tenant, top, txn, undo, user, version as version_command, watch as watch_command,
 };
 use flags::{Flag, Flags, Kind, flag, flag_short};
-pub use lockstep_host::command::{Failure, code, login, say_error, say_error_bytes, security};
+pub use lockstep_host::command::{Failure, code, login, security};
+pub(crate) use lockstep_host::command::{say_error, say_error_bytes};
 use printer::Printer;
 use tree::Command;
 
 /// The API's version, as `version` prints it.
-pub const API_VERSION: &str = "3.7";
+pub(crate) const API_VERSION: &str = "3.7";
 
 /// The input of a command: its flags and arguments, and the printer for its output.
 #[derive(Debug)]
@@ -143,14 +144,14 @@ fn execute(program: &str, args: Vec<Vec<u8>>) -> Result<(), Failure> {
 }
 
 /// Writes to standard output. Ignores errors, such as a closed pipe.
-pub fn emit(bytes: &[u8]) {
+pub(crate) fn emit(bytes: &[u8]) {
     let mut out = std::io::stdout().lock();
     let _ = out.write_all(bytes).and_then(|()| out.flush());
 }
 
 /// Writes the output of a command that runs until it is stopped. As in Go, the process ends when the reader closes
 /// the pipe.
-pub fn emit_live(bytes: &[u8]) {
+pub(crate) fn emit_live(bytes: &[u8]) {
     let mut out = std::io::stdout().lock();
     if out.write_all(bytes).and_then(|()| out.flush()).is_err_and(|why| why.kind() == std::io::ErrorKind::BrokenPipe) {
         // SAFETY: both calls are safe at any time. The second call ends the process.

@@ -118,11 +118,11 @@ impl Output {
 
     /// Returns a function that prints messages for the user: on standard output or, if the file is written there,
     /// on standard error.
-    pub fn info_printer(&self) -> fn(&str) {
+    pub(crate) fn info_printer(&self) -> fn(&str) {
         if self.is_stdout { say_error } else { |text| emit(format!("{text}\n").as_bytes()) }
     }
 
-    pub fn io_error(&self, doing: &str, error: &io::Error) -> String {
+    pub(crate) fn io_error(&self, doing: &str, error: &io::Error) -> String {
         format!("{doing} {}: {}", self.part().unwrap_or(&self.path).display(), reason(error))
     }
 }

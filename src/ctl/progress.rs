@@ -5,17 +5,17 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressStyle};
 
 /// The time between two updates of a display.
-pub const REFRESH: Duration = Duration::from_millis(200);
+pub(crate) const REFRESH: Duration = Duration::from_millis(200);
 /// Work that takes no longer than this needs no display.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The display for a transfer whose length is known.
 #[derive(Debug)]
-pub struct Flow(ProgressBar);
+pub(crate) struct Flow(ProgressBar);
 
 /// The display for work in several stages, on one line.
 #[derive(Debug)]
-pub struct Stages {
+pub(crate) struct Stages {
     bar: Option<ProgressBar>,
     draw_at: Instant,
 }
@@ -25,13 +25,13 @@ fn style(template: &str) -> ProgressStyle {
 }
 
 /// A bar for so many steps.
-pub fn bar(total: u64) -> ProgressBar {
+pub(crate) fn bar(total: u64) -> ProgressBar {
     let style = style("{pos} / {len} [{wide_bar}] {percent}%");
     ProgressBar::new(total).with_style(style)
 }
 
 /// Waits for `work`. If that takes longer than [`PATIENCE`], shows what is being done and for how long.
-pub async fn waiting<T>(doing: &str, work: impl Future<Output = T>) -> T {
+pub(crate) async fn waiting<T>(doing: &str, work: impl Future<Output = T>) -> T {
     tokio::pin!(work);
     let (started, mut stages, mut limit) = (Instant::now(), Stages::default(), PATIENCE);
     loop {
@@ -43,17 +43,17 @@ pub async fn waiting<T>(doing: &str, work: impl Future<Output = T>) -> T {
 }
 
 impl Flow {
-    pub fn new(total_bytes: u64) -> Flow {
+    pub(crate) fn new(total_bytes: u64) -> Flow {
         let style = style("[{bar:40}] {percent:>3}% {decimal_bytes} / {decimal_total_bytes}, {decimal_bytes_per_sec}");
         Flow(bar(total_bytes).with_style(style))
     }
 
-    pub fn at(&mut self, bytes: u64) {
+    pub(crate) fn at(&mut self, bytes: u64) {
         self.0.set_position(bytes);
     }
 
     /// Makes room for other output.
-    pub fn finish(self) {
+    pub(crate) fn finish(self) {
         self.0.finish_and_clear();
     }
 }
@@ -65,17 +65,17 @@ impl Default for Stages {
 }
 
 impl Stages {
-    pub fn share(&mut self, doing: &str, done: u64, total: u64) {
+    pub(crate) fn share(&mut self, doing: &str, done: u64, total: u64) {
         let percent = (done * 100).checked_div(total).unwrap_or(100);
         self.draw("[{bar:40}] {percent:>3}% {msg}", percent, || doing.to_owned());
     }
 
-    pub fn count(&mut self, what: &str, done: u64) {
+    pub(crate) fn count(&mut self, what: &str, done: u64) {
         self.draw("{msg}", 0, || format!("{done} {what}"));
     }
 
     /// Makes room for other output.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.bar = None;
     }
 

@@ -32,7 +32,7 @@ pub struct Command {
 }
 
 impl Command {
-    pub const fn at_most(self, most_args: usize) -> Command {
+    pub(crate) const fn at_most(self, most_args: usize) -> Command {
         Command { most_args, ..self }
     }
 }
@@ -56,12 +56,12 @@ impl Found {
     }
 
     /// The flags that the command inherits from its parent commands.
-    pub fn inherited(&self) -> Vec<&'static Flag> {
+    pub(crate) fn inherited(&self) -> Vec<&'static Flag> {
         self.path[..self.path.len() - 1].iter().rev().flat_map(|command| command.shared).collect()
     }
 
     /// All flag tables that apply to this command.
-    pub fn tables(&self) -> Vec<&'static [Flag]> {
+    pub(crate) fn tables(&self) -> Vec<&'static [Flag]> {
         let own = self.command().flags;
         std::iter::once(own).chain(self.path.iter().map(|command| command.shared)).collect()
     }
@@ -160,7 +160,7 @@ fn suggestions(root: &'static Command, program: &str, word: &str) -> Vec<&'stati
 
 /// Implements `help [words…]`: prints the help of the command that the words name. If there is no such command,
 /// prints an error and the help of the root command.
-pub fn help_topic(root: &'static Command, program: &str, words: &[Vec<u8>]) -> Result<(), Failure> {
+pub(crate) fn help_topic(root: &'static Command, program: &str, words: &[Vec<u8>]) -> Result<(), Failure> {
     match find(root, program, words) {
         Ok(found) => emit(help(&found.path, program).as_bytes()),
         Err(_) => {
@@ -173,7 +173,7 @@ pub fn help_topic(root: &'static Command, program: &str, words: &[Vec<u8>]) -> R
 }
 
 /// Returns the help of the last command in `path`.
-pub fn help(path: &[&'static Command], program: &str) -> String {
+pub(crate) fn help(path: &[&'static Command], program: &str) -> String {
     let command = path[path.len() - 1];
     let words: Vec<&str> = path.iter().skip(1).map(|command| command.name).collect();
     let title = if words.is_empty() { program.to_string() } else { words.join(" ") };

@@ -210,7 +210,7 @@ impl Flags {
     }
 
     /// Sets a flag as on the command line. The error is pflag's.
-    pub fn set(&mut self, flag: &'static Flag, text: &[u8]) -> Result<(), String> {
+    pub(crate) fn set(&mut self, flag: &'static Flag, text: &[u8]) -> Result<(), String> {
         let value = Value::parse(flag.kind, text)
             .map_err(|why| format!("invalid argument {} for \"{}\" flag: {why}", quote(text), flag.title()))?;
         // The first list on the command line replaces the default; later lists are appended.

@@ -4,25 +4,25 @@ use bytes::{BufMut, BytesMut};
 
 pub const HEAD_BYTES: usize = 9;
 /// The largest payload that both sides may send, because this server offers no larger one and uses none.
-pub const PAYLOAD_BYTES: usize = 16 << 10;
+pub(crate) const PAYLOAD_BYTES: usize = 16 << 10;
 
-pub const DATA: u8 = 0;
+pub(crate) const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;
-pub const PRIORITY: u8 = 2;
-pub const RST_STREAM: u8 = 3;
+pub(crate) const PRIORITY: u8 = 2;
+pub(crate) const RST_STREAM: u8 = 3;
 pub const SETTINGS: u8 = 4;
-pub const PUSH_PROMISE: u8 = 5;
-pub const PING: u8 = 6;
-pub const GOAWAY: u8 = 7;
-pub const WINDOW_UPDATE: u8 = 8;
-pub const CONTINUATION: u8 = 9;
+pub(crate) const PUSH_PROMISE: u8 = 5;
+pub(crate) const PING: u8 = 6;
+pub(crate) const GOAWAY: u8 = 7;
+pub(crate) const WINDOW_UPDATE: u8 = 8;
+pub(crate) const CONTINUATION: u8 = 9;
 
 /// Flags. `ACK` belongs to SETTINGS and PING, the others to DATA, HEADERS and CONTINUATION.
-pub const ACK: u8 = 0x1;
-pub const END_STREAM: u8 = 0x1;
-pub const END_HEADERS: u8 = 0x4;
-pub const PADDED: u8 = 0x8;
-pub const HAS_PRIORITY: u8 = 0x20;
+pub(crate) const ACK: u8 = 0x1;
+pub(crate) const END_STREAM: u8 = 0x1;
+pub(crate) const END_HEADERS: u8 = 0x4;
+pub(crate) const PADDED: u8 = 0x8;
+pub(crate) const HAS_PRIORITY: u8 = 0x20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
@@ -47,7 +47,7 @@ impl Head {
 }
 
 /// Appends the head of a frame. `length` is at most [`PAYLOAD_BYTES`].
-pub fn put_head(out: &mut BytesMut, length: usize, kind: u8, flags: u8, stream: u32) {
+pub(crate) fn put_head(out: &mut BytesMut, length: usize, kind: u8, flags: u8, stream: u32) {
     let [_, high, middle, low] = (length as u32).to_be_bytes();
     let [a, b, c, d] = stream.to_be_bytes();
     out.put_slice(&[high, middle, low, kind, flags, a, b, c, d]);
@@ -84,7 +84,7 @@ pub enum Fault {
 }
 
 /// Takes the padding off a payload (RFC 9113, section 6.1).
-pub fn unpadded<'a>(head: &Head, payload: &'a [u8]) -> Result<&'a [u8], Fault> {
+pub(crate) fn unpadded<'a>(head: &Head, payload: &'a [u8]) -> Result<&'a [u8], Fault> {
     if !head.has(PADDED) {
         return Ok(payload);
     }

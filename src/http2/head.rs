@@ -35,7 +35,7 @@ impl Head {
         request
     }
 
-    pub fn is_too_large(&self) -> bool {
+    pub(crate) fn is_too_large(&self) -> bool {
         self.bytes > MOST_BYTES
     }
 }

@@ -19,7 +19,7 @@ use super::{Checker, Objection, PerMember, Seen, object, request_of, unseen};
 type Raised = BTreeSet<(i32, u64)>;
 
 #[derive(Debug, Default)]
-pub struct AlarmAgreement {
+pub(crate) struct AlarmAgreement {
     /// The index of the last committed entry that was examined. Every member reports the same entries, so entries
     /// up to this index are skipped.
     looked: u64,

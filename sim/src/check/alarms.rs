@@ -13,7 +13,7 @@ pub struct Alarms {
 }
 
 impl Alarms {
-    pub fn has_space(&self) -> bool {
+    pub(crate) fn has_space(&self) -> bool {
         self.raised.is_empty()
     }
 

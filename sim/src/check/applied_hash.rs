@@ -32,7 +32,7 @@ const ROWS_EVERY: i64 = 16;
 const ROWS_AT_BOOT: i64 = 128;
 
 #[derive(Debug)]
-pub struct AppliedHash {
+pub(crate) struct AppliedHash {
     members: u64,
     /// The state at each applied index; `None` if no member has published a view at this index.
     states: Vec<Option<State>>,
@@ -53,7 +53,7 @@ struct State {
 }
 
 impl AppliedHash {
-    pub fn new(members: u64) -> AppliedHash {
+    pub(crate) fn new(members: u64) -> AppliedHash {
         AppliedHash {
             members,
             states: Vec::new(),

@@ -15,7 +15,7 @@ use prost::Message;
 use super::{Checker, Objection, Seen, object};
 
 #[derive(Debug, Default)]
-pub struct AtMostOnce {
+pub(crate) struct AtMostOnce {
     /// The index of the last committed entry that was checked. Every member reports the same entries, so entries up
     /// to this index are skipped.
     looked: u64,
@@ -24,7 +24,7 @@ pub struct AtMostOnce {
 }
 
 impl AtMostOnce {
-    pub fn new() -> AtMostOnce {
+    pub(crate) fn new() -> AtMostOnce {
         AtMostOnce::default()
     }
 

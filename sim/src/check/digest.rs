@@ -8,22 +8,22 @@ const MIX: u64 = 0xff51_afd7_ed55_8ccd;
 /// The state of a digest. The input is processed in words of eight bytes, which are mixed into the state one after
 /// the other.
 #[derive(Clone, Copy, Debug)]
-pub struct Digest(u64);
+pub(crate) struct Digest(u64);
 
 impl Digest {
-    pub fn new() -> Digest {
+    pub(crate) fn new() -> Digest {
         Digest(SEED)
     }
 
     #[must_use]
-    pub fn number(self, word: u64) -> Digest {
+    pub(crate) fn number(self, word: u64) -> Digest {
         let mixed = (self.0 ^ word).wrapping_mul(MIX);
         Digest(mixed ^ (mixed >> 32))
     }
 
     /// Adds the length and then the bytes, so that `ab` followed by `c` differs from `a` followed by `bc`.
     #[must_use]
-    pub fn bytes(self, bytes: &[u8]) -> Digest {
+    pub(crate) fn bytes(self, bytes: &[u8]) -> Digest {
         let mut digest = self.number(bytes.len() as u64);
         let (words, rest) = bytes.as_chunks::<8>();
         for word in words {
@@ -34,7 +34,7 @@ impl Digest {
         digest.number(u64::from_le_bytes(last))
     }
 
-    pub fn finish(self) -> u64 {
+    pub(crate) fn finish(self) -> u64 {
         self.number(SEED).0
     }
 }

@@ -34,7 +34,7 @@ use crate::history::{Operation, Outcome};
 const LOST: &str = "acknowledged write lost";
 
 #[derive(Debug)]
-pub struct Durability {
+pub(crate) struct Durability {
     cluster: Newest,
     of: PerMember<Member>,
     /// The term of each committed entry. The entry with index 1 is at position 0.
@@ -77,7 +77,7 @@ struct Write {
 }
 
 impl Durability {
-    pub fn new(members: u64) -> Durability {
+    pub(crate) fn new(members: u64) -> Durability {
         Durability {
             cluster: Newest::initial(members),
             of: PerMember::default(),

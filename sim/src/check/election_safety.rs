@@ -18,7 +18,7 @@ use super::{Checker, Objection, PerMember, Seen, is_majority, object};
 use crate::facts::{Fact, RepairFact};
 
 #[derive(Debug, Default)]
-pub struct ElectionSafety {
+pub(crate) struct ElectionSafety {
     /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
     /// For each term and member, the candidate for which the member has a durable vote.

@@ -13,14 +13,14 @@ use lockstep_proto::raftpb::Entry;
 /// The terms of a log's entries from the index `first` on. Earlier entries were released from the log or replaced
 /// by a snapshot; the store contains their effects.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Terms {
+pub(crate) struct Terms {
     first: u64,
     terms: Vec<u64>,
 }
 
 /// One member's log: everything that was written, and the part of it that is durable.
 #[derive(Clone, Debug, Default)]
-pub struct Mirror {
+pub(crate) struct Mirror {
     written: Terms,
     durable: Terms,
     /// For each `Persist` that is not synced yet, oldest first: its number, and how many items of `unsynced` belong
@@ -46,7 +46,7 @@ enum Written {
 
 /// What is wrong with the log that a member finds at boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Misfit {
+pub(crate) enum Misfit {
     /// The first synced entry that is missing or different.
     Lost { index: u64, term: u64 },
     /// The log contains all synced entries, but also entries that the member never wrote.
@@ -62,20 +62,20 @@ impl Default for Terms {
 impl Terms {
     /// The terms of a log that begins at the index `first`. If the log is empty, its next entry will have this
     /// index.
-    pub fn of(first: u64, log: &[Entry]) -> Terms {
+    pub(crate) fn of(first: u64, log: &[Entry]) -> Terms {
         Terms { first, terms: log.iter().map(Entry::term).collect() }
     }
 
-    pub fn first(&self) -> u64 {
+    pub(crate) fn first(&self) -> u64 {
         self.first
     }
 
-    pub fn last(&self) -> u64 {
+    pub(crate) fn last(&self) -> u64 {
         self.first + self.terms.len() as u64 - 1
     }
 
     /// The term of the entry at this index; 0 for index 0, and `None` outside of the log.
-    pub fn term(&self, index: u64) -> Option<u64> {
+    pub(crate) fn term(&self, index: u64) -> Option<u64> {
         if index == 0 {
             return Some(0);
         }
@@ -83,13 +83,13 @@ impl Terms {
     }
 
     /// Whether this entry is in the log, or was released from it.
-    pub fn holds(&self, index: u64, term: u64) -> bool {
+    pub(crate) fn holds(&self, index: u64, term: u64) -> bool {
         index < self.first || self.term(index) == Some(term)
     }
 
     /// Writes an entry, which replaces all entries from its index on. An entry before the start of the log is
     /// ignored, and so is one that would leave a gap.
-    pub fn put(&mut self, index: u64, term: u64) {
+    pub(crate) fn put(&mut self, index: u64, term: u64) {
         if (self.first..=self.last() + 1).contains(&index) {
             self.terms.truncate((index - self.first) as usize);
             self.terms.push(term);
@@ -97,7 +97,7 @@ impl Terms {
     }
 
     /// Removes all entries; the log continues after this index.
-    pub fn restart_behind(&mut self, index: u64) {
+    pub(crate) fn restart_behind(&mut self, index: u64) {
         *self = Terms { first: index + 1, terms: Vec::new() };
     }
 
@@ -116,16 +116,16 @@ impl Terms {
 
 impl Mirror {
     /// Everything that was written to the log, whether it is synced or not.
-    pub fn written(&self) -> &Terms {
+    pub(crate) fn written(&self) -> &Terms {
         &self.written
     }
 
     /// The part of the log that survives every crash.
-    pub fn durable(&self) -> &Terms {
+    pub(crate) fn durable(&self) -> &Terms {
         &self.durable
     }
 
-    pub fn persist(&mut self, persist: &Persist) {
+    pub(crate) fn persist(&mut self, persist: &Persist) {
         let snapshot = persist.snapshot.map(|mark| Written::Snapshot { index: mark.index });
         let entries = persist.entries.iter().map(|e| Written::Entry { index: e.index(), term: e.term() });
         let before = self.unsynced.len();
@@ -141,7 +141,7 @@ impl Mirror {
         self.offers.push((index, term));
     }
 
-    pub fn synced(&mut self, number: u64) {
+    pub(crate) fn synced(&mut self, number: u64) {
         while let Some((_, count)) = self.persists.pop_front_if(|persist| persist.0 <= number) {
             for written in self.unsynced.drain(..count) {
                 self.durable.write(written);
@@ -152,7 +152,7 @@ impl Mirror {
     /// Replaces the mirror by the log that the member has found at boot, which is durable now. This log must be the
     /// result of all synced writes, possibly followed by the first few unsynced ones: the log is written in order,
     /// so no write survives a crash without the earlier ones.
-    pub fn booted(&mut self, first: u64, log: &[Entry]) -> Result<(), Misfit> {
+    pub(crate) fn booted(&mut self, first: u64, log: &[Entry]) -> Result<(), Misfit> {
         let found = Terms::of(first, log);
         let outcome = self.fits(&found);
         self.durable = found.clone();

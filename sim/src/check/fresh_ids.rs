@@ -11,7 +11,7 @@ use super::{Checker, Objection, Seen, object, request_of, unseen};
 use crate::restored::Former;
 
 #[derive(Debug, Default)]
-pub struct FreshIds {
+pub(crate) struct FreshIds {
     former: Option<Former>,
     /// The index of the last committed entry that was checked.
     looked: u64,

@@ -16,7 +16,7 @@ use super::expected_log::Terms;
 use super::{Checker, Objection, PerMember, Seen, object};
 
 #[derive(Debug, Default)]
-pub struct LeaderCompleteness {
+pub(crate) struct LeaderCompleteness {
     /// For each term, the index and the term of the last entry that the leader of this term has committed.
     commits: BTreeMap<u64, (u64, u64)>,
     of: PerMember<Member>,
@@ -34,7 +34,7 @@ struct Member {
 }
 
 impl LeaderCompleteness {
-    pub fn new() -> LeaderCompleteness {
+    pub(crate) fn new() -> LeaderCompleteness {
         LeaderCompleteness::default()
     }
 

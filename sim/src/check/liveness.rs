@@ -7,7 +7,7 @@ use super::{Checker, Objection, Seen, is_majority, object};
 use crate::history::Outcome;
 
 #[derive(Debug)]
-pub struct Progress {
+pub(crate) struct Progress {
     cluster: Newest,
     /// The commit index of each member at the end.
     at_rest: BTreeMap<u64, u64>,
@@ -21,7 +21,7 @@ pub struct Progress {
 impl Progress {
     /// Unless `bound_ms` is 0, as for a seed, each client of the liveness phase must complete a write in that
     /// time, or a linearizable read if it does not write.
-    pub fn new(members: u64, bound_ms: u64) -> Progress {
+    pub(crate) fn new(members: u64, bound_ms: u64) -> Progress {
         let (at_rest, committed, waiting, writers) = Default::default();
         Progress { cluster: Newest::initial(members), at_rest, committed, bound_us: bound_ms * 1_000, waiting, writers }
     }

@@ -17,7 +17,7 @@ use super::{Checker, Objection, PerMember, Seen, object, slot};
 use crate::facts::{Fact, RepairFact};
 
 #[derive(Debug, Default)]
-pub struct LogMatching {
+pub(crate) struct LogMatching {
     /// For each index, the different entries that logs have had at this index, one for each term.
     entries: Vec<Vec<Version>>,
     mirrors: PerMember<Mirror>,
@@ -33,7 +33,7 @@ struct Version {
 }
 
 impl LogMatching {
-    pub fn new() -> LogMatching {
+    pub(crate) fn new() -> LogMatching {
         LogMatching::default()
     }
 

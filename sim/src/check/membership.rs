@@ -40,7 +40,7 @@ struct Known {
 }
 
 #[derive(Debug, Default)]
-pub struct MembershipModel {
+pub(crate) struct MembershipModel {
     /// The index of the last committed entry that this checker has processed.
     looked: u64,
     /// Log index of a committed change -> the membership after the change. Changes without effect are omitted.

@@ -93,48 +93,62 @@ use crate::ops::{LockOp, WatchSpec};
 use crate::restored::Former;
 
 mod admission;
-pub mod alarm_agreement;
+pub(crate) mod alarm_agreement;
+#[doc(hidden)]
 pub mod alarms;
+#[doc(hidden)]
 pub mod appends;
-pub mod applied_hash;
+pub(crate) mod applied_hash;
 mod archive;
 mod archive_health;
 mod archive_times;
 mod archive_upkeep;
-pub mod at_most_once;
+pub(crate) mod at_most_once;
+#[doc(hidden)]
 pub mod availability;
-pub mod digest;
-pub mod durability;
-pub mod election_safety;
-pub mod expected_log;
+pub(crate) mod digest;
+pub(crate) mod durability;
+pub(crate) mod election_safety;
+pub(crate) mod expected_log;
 pub(crate) mod fairness;
-pub mod fresh_ids;
+pub(crate) mod fresh_ids;
+#[doc(hidden)]
 pub mod hash_kv;
 mod healing;
 mod housekeeping;
+#[doc(hidden)]
 pub mod invariant_sum;
-pub mod leader_completeness;
+pub(crate) mod leader_completeness;
 mod lease_times;
+#[doc(hidden)]
 pub mod leases;
+#[doc(hidden)]
 pub mod linearizability;
-pub mod liveness;
+pub(crate) mod liveness;
+#[doc(hidden)]
 pub mod locks;
-pub mod log_matching;
+pub(crate) mod log_matching;
+#[doc(hidden)]
 pub mod membership;
 mod model;
 mod no_leader;
-pub mod nospace;
+pub(crate) mod nospace;
 mod read_index;
-pub mod revisions;
-pub mod rights;
+pub(crate) mod revisions;
+pub(crate) mod rights;
+#[doc(hidden)]
 pub mod stale_reads;
-pub mod state_machine_safety;
+pub(crate) mod state_machine_safety;
+#[doc(hidden)]
 pub mod users;
+#[doc(hidden)]
 pub mod v2;
-pub mod voters;
+pub(crate) mod voters;
 mod watch_streams;
+#[doc(hidden)]
 pub mod watches;
 mod withdrawals;
+#[doc(hidden)]
 pub mod writes;
 
 /// One event of a run.

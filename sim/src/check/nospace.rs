@@ -23,7 +23,7 @@ use crate::history::{Operation, Outcome};
 use crate::ops::LeaseOp;
 
 #[derive(Debug, Default)]
-pub struct Space {
+pub(crate) struct Space {
     /// The index of the last committed entry that this checker has processed.
     looked: u64,
     alarms: Alarms,
@@ -38,7 +38,7 @@ pub struct Space {
 }
 
 impl Space {
-    pub fn new() -> Space {
+    pub(crate) fn new() -> Space {
         Space::default()
     }
 

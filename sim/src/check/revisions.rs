@@ -27,7 +27,7 @@ use super::{Checker, Objection, PerMember, Seen, object, object_naming};
 use crate::history::{Operation, Outcome};
 
 #[derive(Debug, Default)]
-pub struct Revisions {
+pub(crate) struct Revisions {
     /// Revision -> the number of the operation that created it.
     made_by: BTreeMap<i64, u64>,
     /// (member, client) -> the newest revision that the client has received from this member since the member's
@@ -57,7 +57,7 @@ impl Default for Shown {
 }
 
 impl Revisions {
-    pub fn new() -> Revisions {
+    pub(crate) fn new() -> Revisions {
         Revisions::default()
     }
 

@@ -30,7 +30,7 @@ use crate::ops::user::{UserOp, user};
 use crate::ops::{LeaseOp, OpAnswer, WatchOp};
 
 #[derive(Debug)]
-pub struct Rights {
+pub(crate) struct Rights {
     /// The users after each log entry that has changed them, with the index of the entry.
     history: Vec<(u64, Users)>,
     committed: u64,

@@ -26,7 +26,7 @@ use super::log_matching::digest;
 use super::{Checker, Objection, PerMember, Seen, is_majority, object};
 
 #[derive(Debug, Default)]
-pub struct StateMachineSafety {
+pub(crate) struct StateMachineSafety {
     /// The committed entries. The entry with index 1 is the first element.
     committed: Vec<Committed>,
     /// The checker has found the entries up to this index to be durable on a majority.

@@ -17,7 +17,7 @@ const ROOT: &str = "root";
 type Decision = Result<(), EtcdError>;
 
 #[derive(Clone, Debug, Default)]
-pub struct Users {
+pub(crate) struct Users {
     pub(super) is_on: bool,
     /// The number of changes, which is one less than the auth revision.
     changes: u64,
@@ -33,29 +33,29 @@ struct User {
 
 /// What a request does with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
+pub(crate) enum Access {
     Read,
     Write,
 }
 
 impl Users {
     /// Applies a change of users, if this request is one. Returns whether something has changed.
-    pub fn apply(&mut self, request: &InternalRaftRequest) -> bool {
+    pub(crate) fn apply(&mut self, request: &InternalRaftRequest) -> bool {
         let by = request.header.as_ref().map_or("", |header| &header.username);
         self.is_root(by) && self.change(request) == Ok(true)
     }
 
     /// Whether this user may do everything.
-    pub fn is_root(&self, user: &str) -> bool {
+    pub(crate) fn is_root(&self, user: &str) -> bool {
         !self.is_on || self.users.get(user).is_some_and(|user| user.roles.contains(ROOT))
     }
 
-    pub fn may(&self, user: &str, access: Access, key: &[u8]) -> bool {
+    pub(crate) fn may(&self, user: &str, access: Access, key: &[u8]) -> bool {
         self.is_root(user) || self.granted(user, access).any(|given| contains(&given.key, &given.range_end, key))
     }
 
     /// Why members must refuse to apply this request, if its keys are reason enough.
-    pub fn refusal(&self, request: &InternalRaftRequest) -> Option<String> {
+    pub(crate) fn refusal(&self, request: &InternalRaftRequest) -> Option<String> {
         let by = request.header.as_ref()?;
         let (user, known) = (&by.username, by.auth_revision);
         let error = self.permit(by, request, &BTreeMap::new()).err()?;

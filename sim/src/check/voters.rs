@@ -8,7 +8,7 @@ use lockstep_core::member::membership::replica;
 use super::Seen;
 
 #[derive(Clone, Debug, Default)]
-pub struct Newest {
+pub(crate) struct Newest {
     /// The applied index at which a member has reported `voters` and `learners`.
     index: u64,
     pub voters: BTreeSet<u64>,
@@ -20,11 +20,11 @@ pub struct Newest {
 }
 
 impl Newest {
-    pub fn initial(members: u64) -> Newest {
+    pub(crate) fn initial(members: u64) -> Newest {
         Newest { index: members, voters: (1..=members).collect(), ..Newest::default() }
     }
 
-    pub fn see(&mut self, seen: &Seen) {
+    pub(crate) fn see(&mut self, seen: &Seen) {
         match seen {
             Seen::Lost { member } => drop(self.lost.insert(*member)),
             Seen::Members { index, membership, .. } if *index > self.index => {
@@ -38,7 +38,7 @@ impl Newest {
     }
 
     /// All voters and learners whose machines are not lost.
-    pub fn present(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn present(&self) -> impl Iterator<Item = u64> {
         self.voters.union(&self.learners).copied().filter(|id| !self.lost.contains(id))
     }
 }

@@ -52,7 +52,7 @@ pub fn revision(outcome: &Outcome) -> Option<i64> {
 /// The values of keys that an answer reveals, and the revision at which the keys had these values. These are the
 /// values that a read returned, that a successful txn compared with, that a failed txn found instead, or that a
 /// delete removed.
-pub fn observed(operation: &Operation, outcome: &Outcome) -> (i64, Vec<(String, Option<String>)>) {
+pub(crate) fn observed(operation: &Operation, outcome: &Outcome) -> (i64, Vec<(String, Option<String>)>) {
     let own = |key: &String, value: &Option<String>| vec![(key.clone(), value.clone())];
     match (operation, outcome) {
         (_, Outcome::Read { revision, found, .. }) => (*revision, found.clone()),

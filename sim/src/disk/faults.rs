@@ -103,7 +103,7 @@ impl MemDisk {
     }
 
     /// Whether a power failure is armed.
-    pub fn is_fused(&self) -> bool {
+    pub(crate) fn is_fused(&self) -> bool {
         self.state().fuse.is_some()
     }
 
@@ -133,10 +133,6 @@ impl MemDisk {
         self.fail_sync("", 1);
     }
 
-    pub fn fail_sync_always(&self) {
-        self.fail_sync("", u64::MAX);
-    }
-
     pub fn after_failed_sync(&self, mode: FailedSync) {
         self.state().faults.failed_sync = mode;
     }
@@ -149,12 +145,12 @@ impl MemDisk {
     }
 
     /// Whether the disk space is limited ([`MemDisk::full_after`]).
-    pub fn is_limited(&self) -> bool {
+    pub(crate) fn is_limited(&self) -> bool {
         self.state().faults.capacity.is_some()
     }
 
     /// Whether a failing `sync_data` is armed.
-    pub fn fails_sync(&self) -> bool {
+    pub(crate) fn fails_sync(&self) -> bool {
         self.state().faults.sync.is_some()
     }
 
@@ -166,7 +162,7 @@ impl MemDisk {
     }
 
     /// Whether a transient error is armed.
-    pub fn fails_once(&self) -> bool {
+    pub(crate) fn fails_once(&self) -> bool {
         self.state().faults.once.is_some()
     }
 
@@ -205,7 +201,7 @@ impl MemDisk {
     }
 
     /// Undoes [`MemDisk::flip_bits`] with the same arguments, as [`MemDisk::repair`] does for one bit.
-    pub fn repair_bits(&self, path: &str, offset: u64, mask: u8) -> bool {
+    pub(crate) fn repair_bits(&self, path: &str, offset: u64, mask: u8) -> bool {
         let repaired = Corruption { path: path.to_owned(), offset, mask };
         let mut found = false;
         self.state().each_file(|file| {

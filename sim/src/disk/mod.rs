@@ -65,7 +65,7 @@ use self::file::{File, MemFile};
 use self::misdirected::MisdirectedWrite;
 pub use self::unsynced_loss::{Loss, chance};
 
-pub const SECTOR_BYTES: u64 = 512;
+pub(crate) const SECTOR_BYTES: u64 = 512;
 const ROOT: u64 = 0;
 
 /// Number of calls of each kind since the disk was created.

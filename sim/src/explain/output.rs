@@ -1,5 +1,4 @@
-//! What the command of `lockstep-sim real --run` has printed. [`Timeline`] is released and has no field for it, so the
-//! lines are taken from the trace.
+//! What the command of `lockstep-sim real --run` has printed. The lines are taken from the trace.
 
 use crate::timeline::Timeline;
 use crate::words::parse_time_us;

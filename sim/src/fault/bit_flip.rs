@@ -20,12 +20,12 @@ use crate::disk::MemDisk;
 use crate::random::Random;
 use crate::words::Words;
 
-pub const WAL: Kind = Kind {
+pub(crate) const WAL: Kind = Kind {
     name: "rot-wal",
     draw: |random, sight| draw("rot-wal", random, sight),
     parse: |words| parse("rot-wal", words),
 };
-pub const STORE: Kind = Kind {
+pub(crate) const STORE: Kind = Kind {
     name: "rot-store",
     draw: |random, sight| draw("rot-store", random, sight),
     parse: |words| parse("rot-store", words),

@@ -30,14 +30,14 @@ const DAMAGE: &[&str] =
     &["full", "fsync-error", "read-error", "rot-wal", "rot-store", "corrupt", "misdirect", "error-once", "stall"];
 
 #[derive(Debug, Default)]
-pub struct Budget {
+pub(crate) struct Budget {
     /// Damaged member -> the number of damaging faults on this member that have not ended.
     damaged: BTreeMap<u64, u64>,
 }
 
 /// The voters of the cluster, and how pending changes may alter them.
 #[derive(Clone, Debug)]
-pub struct Standing {
+pub(crate) struct Standing {
     /// All sets of voters that the raft configuration of some member may still contain, the newest last.
     pub voters: Vec<BTreeSet<u64>>,
     pub learners: BTreeSet<u64>,
@@ -52,7 +52,7 @@ pub struct Standing {
 impl Standing {
     /// Whether the cluster has a healthy majority although the members `unwell` are damaged, whichever of the
     /// pending changes are applied.
-    pub fn bears(&self, unwell: &BTreeSet<u64>) -> bool {
+    pub(crate) fn bears(&self, unwell: &BTreeSet<u64>) -> bool {
         self.voters.iter().all(|voters| {
             let may_come = |id: &u64| self.may(*id, |what| matches!(what, What::Add | What::Promote));
             let coming: BTreeSet<u64> = self.open.iter().map(|change| change.member).filter(may_come).collect();
@@ -82,7 +82,7 @@ impl Standing {
 impl Budget {
     /// Admits a fault, or returns why the fault is refused. An admitted fault counts until [`Budget::over`] is
     /// called for it.
-    pub fn admit(&mut self, fault: &dyn Fault, mut standing: Standing) -> Result<(), String> {
+    pub(crate) fn admit(&mut self, fault: &dyn Fault, mut standing: Standing) -> Result<(), String> {
         let is_damage = DAMAGE.contains(&fault.kind());
         let (changes, loses) = (fault.changes(), fault.loses());
         if !is_damage && changes.is_empty() && loses.is_none() {
@@ -110,7 +110,7 @@ impl Budget {
     }
 
     /// Stops counting an admitted fault, which has ended or had no effect.
-    pub fn over(&mut self, fault: &dyn Fault) {
+    pub(crate) fn over(&mut self, fault: &dyn Fault) {
         if !DAMAGE.contains(&fault.kind()) {
             return;
         }

@@ -36,21 +36,21 @@ use crate::machine::Place;
 use crate::random::Random;
 use crate::words::Words;
 
-pub const ADD: Kind = Kind { name: "add", draw: draw_add, parse: |words| parse("add", words) };
-pub const LEARNER: Kind = Kind { name: "learner", draw: draw_learner, parse: |words| parse("learner", words) };
+pub(crate) const ADD: Kind = Kind { name: "add", draw: draw_add, parse: |words| parse("add", words) };
+pub(crate) const LEARNER: Kind = Kind { name: "learner", draw: draw_learner, parse: |words| parse("learner", words) };
 pub(crate) const REPLICA: Kind = Kind { name: "replica", draw: draw_replica, parse: |words| parse("replica", words) };
-pub const PROMOTE: Kind = Kind { name: "promote", draw: draw_promote, parse: |words| parse("promote", words) };
-pub const REMOVE: Kind = Kind { name: "remove", draw: draw_remove, parse: |words| parse("remove", words) };
-pub const UPDATE: Kind = Kind { name: "update", draw: draw_update, parse: |words| parse("update", words) };
-pub const REPLACE: Kind = Kind { name: "replace", draw: draw_replace, parse: parse_replace };
-pub const MOVE_LEADER: Kind = Kind { name: "move-leader", draw: draw_move_leader, parse: parse_move_leader };
+pub(crate) const PROMOTE: Kind = Kind { name: "promote", draw: draw_promote, parse: |words| parse("promote", words) };
+pub(crate) const REMOVE: Kind = Kind { name: "remove", draw: draw_remove, parse: |words| parse("remove", words) };
+pub(crate) const UPDATE: Kind = Kind { name: "update", draw: draw_update, parse: |words| parse("update", words) };
+pub(crate) const REPLACE: Kind = Kind { name: "replace", draw: draw_replace, parse: parse_replace };
+pub(crate) const MOVE_LEADER: Kind = Kind { name: "move-leader", draw: draw_move_leader, parse: parse_move_leader };
 
 /// Drawn changes never grow a cluster beyond this size.
-pub const MOST_MEMBERS: usize = 7;
+pub(crate) const MOST_MEMBERS: usize = 7;
 const PEER_PORT: u64 = 2380;
 
 /// Whether a kind of fault is one of the changes in this file.
-pub fn is_one(kind: &str) -> bool {
+pub(crate) fn is_one(kind: &str) -> bool {
     [ADD, LEARNER, REPLICA, PROMOTE, REMOVE, UPDATE, REPLACE, MOVE_LEADER].iter().any(|change| change.name == kind)
 }
 

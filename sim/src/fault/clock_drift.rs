@@ -17,7 +17,7 @@ use crate::clock::Clock;
 use crate::random::Random;
 use crate::words::Words;
 
-pub const KIND: Kind = Kind { name: "clock-drift", draw, parse };
+pub(crate) const KIND: Kind = Kind { name: "clock-drift", draw, parse };
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = links::anyone(random, sight)?;

@@ -19,7 +19,7 @@ use crate::clock::Clock;
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
-pub const KIND: Kind = Kind { name: "clock-offset", draw, parse };
+pub(crate) const KIND: Kind = Kind { name: "clock-offset", draw, parse };
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = links::anyone(random, sight)?;

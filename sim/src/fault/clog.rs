@@ -12,7 +12,7 @@
 use super::{Kind, timed_links};
 use crate::network::Effect;
 
-pub const KIND: Kind = Kind {
+pub(crate) const KIND: Kind = Kind {
     name: "clog",
     draw: |random, sight| timed_links::draw(random, sight, |_| Effect::Clog),
     parse: |words| timed_links::parse(words, |_| Ok(Effect::Clog)),

@@ -24,7 +24,7 @@ use super::{DrawContext, Fault, Kind};
 use crate::random::Random;
 use crate::words::Words;
 
-pub const KIND: Kind = Kind { name: "corrupt", draw, parse };
+pub(crate) const KIND: Kind = Kind { name: "corrupt", draw, parse };
 
 const MOST_BYTES: u64 = 8;
 

@@ -29,16 +29,16 @@ use crate::disk::Loss;
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
-pub const CRASH: Kind =
+pub(crate) const CRASH: Kind =
     Kind { name: "crash", draw: |random, sight| draw("crash", random, sight), parse: |words| parse("crash", words) };
-pub const KILL: Kind =
+pub(crate) const KILL: Kind =
     Kind { name: "kill", draw: |random, sight| draw("kill", random, sight), parse: |words| parse("kill", words) };
-pub const PREFIX: Kind = Kind {
+pub(crate) const PREFIX: Kind = Kind {
     name: "crash-prefix",
     draw: |random, sight| draw("crash-prefix", random, sight),
     parse: |words| parse("crash-prefix", words),
 };
-pub const TORN: Kind = Kind {
+pub(crate) const TORN: Kind = Kind {
     name: "crash-torn",
     draw: |random, sight| draw("crash-torn", random, sight),
     parse: |words| parse("crash-torn", words),

@@ -18,7 +18,7 @@ use crate::disk::Loss;
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
-pub const KIND: Kind = Kind { name: "crash-all", draw, parse };
+pub(crate) const KIND: Kind = Kind { name: "crash-all", draw, parse };
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let losses = (0..sight.knobs.machines()).map(|_| *random.pick(&Loss::ALL)).collect();

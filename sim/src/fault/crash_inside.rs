@@ -31,7 +31,7 @@ use crate::machine::PowerCut;
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
-pub const OPERATION: Kind = Kind {
+pub(crate) const OPERATION: Kind = Kind {
     name: "crash-in-operation",
     draw: |random, sight| {
         let most = *random.pick(&[3, 20, 100]);
@@ -41,7 +41,7 @@ pub const OPERATION: Kind = Kind {
     parse: |words| parse_after("crash-in-operation", Place::Operation, words),
 };
 
-pub const COMMIT: Kind = Kind {
+pub(crate) const COMMIT: Kind = Kind {
     name: "crash-in-commit",
     draw: |random, sight| {
         let place = Place::Commit(random.below(24));
@@ -50,7 +50,7 @@ pub const COMMIT: Kind = Kind {
     parse: |words| parse_after("crash-in-commit", Place::Commit, words),
 };
 
-pub const DEFRAGMENT: Kind = Kind {
+pub(crate) const DEFRAGMENT: Kind = Kind {
     name: "crash-after-defragment",
     draw: |random, sight| {
         let most = *random.pick(&[2, 8]);
@@ -60,7 +60,7 @@ pub const DEFRAGMENT: Kind = Kind {
     parse: |words| parse_after("crash-after-defragment", Place::Defragment, words),
 };
 
-pub const DIR_SYNC: Kind = Kind {
+pub(crate) const DIR_SYNC: Kind = Kind {
     name: "crash-before-dir-sync",
     draw: |random, sight| draw("crash-before-dir-sync", Place::DirSync, random, sight),
     parse: |words| {

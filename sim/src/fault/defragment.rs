@@ -11,7 +11,7 @@ use super::built_in::BuiltIn;
 use super::crash::running;
 use super::{Fault, Kind, Target, links};
 
-pub const KIND: Kind = Kind {
+pub(crate) const KIND: Kind = Kind {
     name: "defragment",
     draw: |random, sight| links::someone_up(random, sight).map(fault),
     parse: |words| words.member("a member").map(fault),

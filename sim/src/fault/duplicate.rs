@@ -17,7 +17,7 @@ use crate::network::{Effect, Window};
 use crate::random::Random;
 use crate::words::Words;
 
-pub const KIND: Kind = Kind { name: "duplicate", draw, parse };
+pub(crate) const KIND: Kind = Kind { name: "duplicate", draw, parse };
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     timed_links::draw(random, sight, |random| {

@@ -28,7 +28,7 @@ use crate::disk::{MemDisk, Once};
 use crate::random::Random;
 use crate::words::Words;
 
-pub const KIND: Kind = Kind { name: "error-once", draw, parse };
+pub(crate) const KIND: Kind = Kind { name: "error-once", draw, parse };
 
 const WHAT: [(&str, Once); 3] = [("read", Once::Read), ("write", Once::Write), ("write-back", Once::WriteBack)];
 

@@ -13,7 +13,7 @@ use super::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::Words;
 
-pub const KIND: Kind = Kind { name: "force-new-cluster", draw, parse };
+pub(crate) const KIND: Kind = Kind { name: "force-new-cluster", draw, parse };
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     links::someone_up(random, sight).map(fault)

@@ -20,7 +20,7 @@ use crate::disk::{FailedSync, MemDisk};
 use crate::random::Random;
 use crate::words::Words;
 
-pub const KIND: Kind = Kind { name: "fsync-error", draw, parse };
+pub(crate) const KIND: Kind = Kind { name: "fsync-error", draw, parse };
 
 /// The word for a group of files in scenario lines, and a string that the paths of these files contain.
 pub(super) type Place = (&'static str, &'static str);

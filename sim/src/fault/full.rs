@@ -16,7 +16,7 @@ use crate::disk::MemDisk;
 use crate::random::Random;
 use crate::words::Words;
 
-pub const KIND: Kind = Kind { name: "full", draw, parse };
+pub(crate) const KIND: Kind = Kind { name: "full", draw, parse };
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = pick_up(random, sight)?;

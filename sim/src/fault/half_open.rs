@@ -13,7 +13,7 @@
 use super::{Kind, timed_links};
 use crate::network::Effect;
 
-pub const KIND: Kind = Kind {
+pub(crate) const KIND: Kind = Kind {
     name: "half-open",
     draw: |random, sight| timed_links::draw(random, sight, |_| Effect::HalfOpen),
     parse: |words| timed_links::parse(words, |_| Ok(Effect::HalfOpen)),

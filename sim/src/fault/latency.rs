@@ -12,7 +12,7 @@ use crate::network::Effect;
 use crate::random::Random;
 use crate::words::Words;
 
-pub const KIND: Kind = Kind { name: "latency", draw, parse };
+pub(crate) const KIND: Kind = Kind { name: "latency", draw, parse };
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     timed_links::draw(random, sight, |random| Effect::Latency { us: *random.pick(&[2_000, 20_000, 100_000, 800_000]) })

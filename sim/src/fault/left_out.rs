@@ -22,14 +22,15 @@ use crate::machine::Files;
 use crate::random::Random;
 use crate::words::Words;
 
-pub const KIND: Kind = Kind { name: "out", draw: |_, _| None, parse: |words| Ok(Box::new(LeftOut::parse(words)?)) };
+pub(crate) const KIND: Kind =
+    Kind { name: "out", draw: |_, _| None, parse: |words| Ok(Box::new(LeftOut::parse(words)?)) };
 
 /// The least number of voters for which `but` is drawn. With only three voters, the left-out member and the one
 /// that it still reaches would be a majority. With four, a pending removal may leave three.
 const LEAST_FOR_BUT: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeftOut {
+pub(crate) struct LeftOut {
     member: u64,
     how: How,
 }
@@ -46,7 +47,7 @@ enum How {
 
 impl LeftOut {
     /// Draws a minority of the members, possibly none, and for each of them how it is left out.
-    pub fn draw(random: &mut Random, sight: &DrawContext) -> Vec<LeftOut> {
+    pub(crate) fn draw(random: &mut Random, sight: &DrawContext) -> Vec<LeftOut> {
         let mut members = sight.members.clone();
         let most = (members.len() as u64 - 1) / 2;
         let count = random.between(0, most);

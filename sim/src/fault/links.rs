@@ -39,17 +39,17 @@ impl Links {
 }
 
 /// Draws a member, running or not. If there is a leader, it is drawn at least half of the time.
-pub fn anyone(random: &mut Random, sight: &DrawContext) -> Option<u64> {
+pub(crate) fn anyone(random: &mut Random, sight: &DrawContext) -> Option<u64> {
     leader_or(random, sight, &sight.members)
 }
 
 /// Draws a running member. If there is a leader, it is drawn at least half of the time.
-pub fn someone_up(random: &mut Random, sight: &DrawContext) -> Option<u64> {
+pub(crate) fn someone_up(random: &mut Random, sight: &DrawContext) -> Option<u64> {
     leader_or(random, sight, &sight.up)
 }
 
 /// The members in random order.
-pub fn shuffled(random: &mut Random, members: &[u64]) -> Vec<u64> {
+pub(crate) fn shuffled(random: &mut Random, members: &[u64]) -> Vec<u64> {
     let mut order = members.to_vec();
     for end in (1..order.len()).rev() {
         order.swap(end, random.below(end as u64 + 1) as usize);
@@ -59,7 +59,7 @@ pub fn shuffled(random: &mut Random, members: &[u64]) -> Vec<u64> {
 
 /// Draws the duration of a fault. The upper limit is `knobs.fault_most_ms` in half of the cases, and otherwise an
 /// eighth or a hundredth of it.
-pub fn duration_us(random: &mut Random, sight: &DrawContext) -> u64 {
+pub(crate) fn duration_us(random: &mut Random, sight: &DrawContext) -> u64 {
     let most_ms = sight.knobs.fault_most_ms.max(1);
     let most_ms = *random.pick(&[most_ms, most_ms, most_ms / 8, most_ms / 100]);
     random.between(1, most_ms.max(1)) * 1_000
@@ -75,7 +75,7 @@ pub(super) fn stall_us(random: &mut Random, sight: &DrawContext) -> u64 {
 }
 
 /// Parses a preposition and the time after it: `by 2s`, `for 20ms`.
-pub fn time_after(words: &mut Words, preposition: &str) -> Result<u64, String> {
+pub(crate) fn time_after(words: &mut Words, preposition: &str) -> Result<u64, String> {
     words.expect(preposition)?;
     time(words, preposition)
 }
@@ -90,7 +90,7 @@ pub fn time(words: &mut Words, what: &str) -> Result<u64, String> {
 }
 
 /// Parses the duration that ends a scenario line: `for 2s`.
-pub fn lasting(words: &mut Words) -> Result<u64, String> {
+pub(crate) fn lasting(words: &mut Words) -> Result<u64, String> {
     let lasts_us = time_after(words, "for")?;
     words.end()?;
     Ok(lasts_us)

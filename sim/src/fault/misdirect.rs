@@ -26,7 +26,7 @@ use crate::disk::{MemDisk, SECTOR_BYTES};
 use crate::random::Random;
 use crate::words::Words;
 
-pub const KIND: Kind = Kind { name: "misdirect", draw, parse };
+pub(crate) const KIND: Kind = Kind { name: "misdirect", draw, parse };
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = pick_up(random, sight)?;

@@ -31,52 +31,60 @@ pub use crate::words::Words;
 use crate::world::World;
 
 mod bandwidth;
+#[doc(hidden)]
 pub mod bit_flip;
 pub(crate) mod bucket;
+#[doc(hidden)]
 pub mod budget;
 mod built_in;
+#[doc(hidden)]
 pub mod change;
-pub mod clock_drift;
-pub mod clock_jump;
-pub mod clock_offset;
-pub mod clog;
+pub(crate) mod clock_drift;
+pub(crate) mod clock_jump;
+pub(crate) mod clock_offset;
+pub(crate) mod clog;
 mod compact;
-pub mod corrupt;
-pub mod crash;
-pub mod crash_all;
-pub mod crash_inside;
+pub(crate) mod corrupt;
+pub(crate) mod crash;
+pub(crate) mod crash_all;
+pub(crate) mod crash_inside;
 mod cut_clients;
-pub mod defragment;
+pub(crate) mod defragment;
 mod disconnect;
 mod drop_large;
-pub mod duplicate;
-pub mod error_once;
-pub mod force_new_cluster;
-pub mod fsync_error;
+pub(crate) mod duplicate;
+pub(crate) mod error_once;
+pub(crate) mod force_new_cluster;
+pub(crate) mod fsync_error;
+#[doc(hidden)]
 pub mod full;
-pub mod half_open;
+pub(crate) mod half_open;
+#[doc(hidden)]
 pub mod knob;
+#[doc(hidden)]
 pub mod latency;
-pub mod left_out;
+pub(crate) mod left_out;
+#[doc(hidden)]
 pub mod links;
-pub mod message_loss;
-pub mod misdirect;
+pub(crate) mod message_loss;
+pub(crate) mod misdirect;
 pub(crate) mod operator;
-pub mod partition;
-pub mod pause;
-pub mod read_error;
-pub mod reorder;
+pub(crate) mod partition;
+pub(crate) mod pause;
+pub(crate) mod read_error;
+pub(crate) mod reorder;
 pub(crate) mod reset;
+#[doc(hidden)]
 pub mod restart;
-pub mod rules;
-pub mod slow_disk;
-pub mod slow_start;
+pub(crate) mod rules;
+pub(crate) mod slow_disk;
+pub(crate) mod slow_start;
 mod stall;
 mod target;
 mod timed;
 mod timed_links;
 pub(crate) mod twin;
-pub mod wipe;
+pub(crate) mod wipe;
 
 /// A fault with all its parameters. `Display` prints the fault as in a scenario, but without the time at which it
 /// happens: first the name of its kind, then the parameters.
@@ -239,7 +247,7 @@ pub const KINDS: &[Kind] = &[
 
 /// The kinds of fault that a run from a seed draws in its safety phase. `drop` and `hold` are only for scenarios
 /// that are written by hand, and `out` is drawn when the liveness phase begins.
-pub fn drawable_kinds() -> impl Iterator<Item = &'static Kind> {
+pub(crate) fn drawable_kinds() -> impl Iterator<Item = &'static Kind> {
     KINDS.iter().filter(|kind| !matches!(kind.name, "drop" | "hold" | "out"))
 }
 

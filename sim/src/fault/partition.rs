@@ -25,11 +25,11 @@ use crate::network::{Effect, Impairment};
 use crate::random::Random;
 use crate::words::{Words, print_members, print_time};
 
-pub const ONE_WAY: Kind = Kind { name: "one-way", draw: draw_one_way, parse: parse_one_way };
-pub const ISOLATE: Kind = Kind { name: "isolate", draw: draw_isolate, parse: parse_isolate };
-pub const SPLIT: Kind = Kind { name: "split", draw: draw_split, parse: parse_split };
-pub const BRIDGE: Kind = Kind { name: "bridge", draw: draw_bridge, parse: parse_bridge };
-pub const RING: Kind = Kind { name: "ring", draw: draw_ring, parse: parse_ring };
+pub(crate) const ONE_WAY: Kind = Kind { name: "one-way", draw: draw_one_way, parse: parse_one_way };
+pub(crate) const ISOLATE: Kind = Kind { name: "isolate", draw: draw_isolate, parse: parse_isolate };
+pub(crate) const SPLIT: Kind = Kind { name: "split", draw: draw_split, parse: parse_split };
+pub(crate) const BRIDGE: Kind = Kind { name: "bridge", draw: draw_bridge, parse: parse_bridge };
+pub(crate) const RING: Kind = Kind { name: "ring", draw: draw_ring, parse: parse_ring };
 
 #[derive(Clone)]
 enum Shape {

@@ -15,7 +15,7 @@ use crate::disk::MemDisk;
 use crate::random::Random;
 use crate::words::Words;
 
-pub const KIND: Kind = Kind { name: "read-error", draw, parse };
+pub(crate) const KIND: Kind = Kind { name: "read-error", draw, parse };
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = pick_up(random, sight)?;

@@ -26,9 +26,9 @@ use crate::network::{Act, Impairment, Rule};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
-pub const DROP: Kind = Kind { name: "drop", draw: |_, _| None, parse: |words| parse(words, |_| Ok(Act::Drop)) };
-pub const HOLD: Kind = Kind { name: "hold", draw: |_, _| None, parse: |words| parse(words, |_| Ok(Act::Hold)) };
-pub const REPEAT: Kind = Kind { name: "repeat", draw: draw_repeat, parse: parse_repeat };
+pub(crate) const DROP: Kind = Kind { name: "drop", draw: |_, _| None, parse: |words| parse(words, |_| Ok(Act::Drop)) };
+pub(crate) const HOLD: Kind = Kind { name: "hold", draw: |_, _| None, parse: |words| parse(words, |_| Ok(Act::Hold)) };
+pub(crate) const REPEAT: Kind = Kind { name: "repeat", draw: draw_repeat, parse: parse_repeat };
 
 pub(super) fn fault(rule: Rule, lasts_us: u64) -> Box<dyn Fault> {
     let messages = rule.kind.map_or("*", |kind| kind.as_str_name());

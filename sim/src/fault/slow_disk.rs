@@ -13,7 +13,7 @@ use super::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
-pub const KIND: Kind = Kind { name: "slow-disk", draw, parse };
+pub(crate) const KIND: Kind = Kind { name: "slow-disk", draw, parse };
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = pick_up(random, sight)?;

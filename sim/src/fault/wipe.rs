@@ -20,7 +20,7 @@ use super::{DrawContext, Fault, Kind, Target};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
-pub const KIND: Kind = Kind { name: "wipe", draw, parse };
+pub(crate) const KIND: Kind = Kind { name: "wipe", draw, parse };
 
 fn draw(random: &mut Random, sight: &DrawContext) -> Option<Box<dyn Fault>> {
     let member = links::anyone(random, sight)?;

@@ -91,7 +91,7 @@ impl Served {
         self.gap_us.1 - self.gap_us.0
     }
 
-    pub fn answered_permille(&self) -> u64 {
+    pub(crate) fn answered_permille(&self) -> u64 {
         (1_000 * self.answered).checked_div(self.asked).unwrap_or(0)
     }
 }
@@ -213,6 +213,6 @@ pub(crate) fn longest_gap_us<'a>(operations: impl Iterator<Item = &'a Span>) -> 
 }
 
 /// The nearest-rank percentile; 0 if there are no values.
-pub fn percentile(sorted: &[u64], percent: usize) -> u64 {
+pub(crate) fn percentile(sorted: &[u64], percent: usize) -> u64 {
     sorted.get((sorted.len() * percent).div_ceil(100).saturating_sub(1)).copied().unwrap_or(0)
 }

@@ -341,7 +341,7 @@ impl SimMember {
         self.id
     }
 
-    pub fn setup(&self) -> &Setup {
+    pub(crate) fn setup(&self) -> &Setup {
         &self.setup
     }
 
@@ -351,7 +351,7 @@ impl SimMember {
     }
 
     /// Copies the member as a power failure would leave it. The copy starts with `--force-new-cluster`.
-    pub fn forced_copy(&self) -> SimMember {
+    pub(crate) fn forced_copy(&self) -> SimMember {
         let mut copy = self.twin(self.disk.fork());
         copy.disk.crash(Loss::Everything, &mut |_| 0);
         copy.setup = Setup { quota_bytes: None, backlog_bytes: None, forces_new_cluster: true, ..copy.setup };
@@ -494,13 +494,13 @@ impl SimMember {
     }
 
     /// Sets the reading of the member's clock. It stays the same until the caller sets it again.
-    pub fn set_clock(&mut self, now: Instant) {
+    pub(crate) fn set_clock(&mut self, now: Instant) {
         self.now = now;
     }
 
     /// Returns the events that no other call has returned yet. Call this after [`SimMember::input`]: `input`
     /// returns no events, but the member may stop there if the power fails while it receives a snapshot.
-    pub fn take_events(&mut self) -> Vec<Event> {
+    pub(crate) fn take_events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.events)
     }
 
@@ -551,7 +551,7 @@ impl SimMember {
     }
 
     /// Submits a membership change; the response is an [`Event::Reply`] with the returned id.
-    pub fn propose_conf_change(&mut self, mut change: raftpb::ConfChange, expires: Instant) -> Option<u64> {
+    pub(crate) fn propose_conf_change(&mut self, mut change: raftpb::ConfChange, expires: Instant) -> Option<u64> {
         let process = self.process.as_mut()?;
         let id = process.next_id(self.id);
         change.id = Some(id);
@@ -576,7 +576,7 @@ impl SimMember {
         self.process.as_ref().map(Process::status)
     }
 
-    pub fn standing(&self) -> Option<Standing> {
+    pub(crate) fn standing(&self) -> Option<Standing> {
         self.process.as_ref().map(|process| process.consensus.consensus().standing())
     }
 
@@ -591,7 +591,7 @@ impl SimMember {
     }
 
     /// Removes the quota, for the running process and for all later ones.
-    pub fn lift_quota(&mut self) {
+    pub(crate) fn lift_quota(&mut self) {
         self.setup.quota_bytes = None;
         self.run(|process, _| process.apply.applier_mut().set_quota(None));
     }
@@ -625,12 +625,12 @@ impl SimMember {
     }
 
     /// The newest revision that this member has shown, and has durably itself. Later ones are durable on others.
-    pub fn durable_rev(&self) -> i64 {
+    pub(crate) fn durable_rev(&self) -> i64 {
         self.process.as_ref().map_or(0, |process| process.durable_rev)
     }
 
     /// The voters in the configuration that raft uses.
-    pub fn voters(&self) -> Vec<u64> {
+    pub(crate) fn voters(&self) -> Vec<u64> {
         self.process.as_ref().map_or(Vec::new(), |process| process.consensus.consensus().voters())
     }
 
@@ -647,19 +647,19 @@ impl SimMember {
     }
 
     /// Reads all entries of the write-ahead log.
-    pub fn log_entries(&self) -> Result<Vec<raftpb::Entry>, wal::Error> {
+    pub(crate) fn log_entries(&self) -> Result<Vec<raftpb::Entry>, wal::Error> {
         let Some(process) = &self.process else { return Ok(Vec::new()) };
         let wal = process.log.wal();
         wal.read(wal.first_index(), wal.last_index() + 1, u64::MAX)
     }
 
     /// The index of the log's first entry, or of the next one if the log is empty.
-    pub fn log_first(&self) -> u64 {
+    pub(crate) fn log_first(&self) -> u64 {
         self.process.as_ref().map_or(1, |process| process.log.wal().first_index())
     }
 
     /// The newest hard state in the log, whether it is durable or not.
-    pub fn log_hard_state(&self) -> Option<raftpb::HardState> {
+    pub(crate) fn log_hard_state(&self) -> Option<raftpb::HardState> {
         self.process.as_ref().map(|process| process.log.wal().hard_state())
     }
 

@@ -29,11 +29,11 @@ impl SimMember {
         self.process.iter_mut().for_each(|process| process.watching.set_early_progress(is_on));
     }
 
-    pub fn open_watch(&mut self, stream: u64) -> Vec<Event> {
+    pub(crate) fn open_watch(&mut self, stream: u64) -> Vec<Event> {
         self.watch(|watching, now, view| watching.open(now, stream, view))
     }
 
-    pub fn close_watch(&mut self, stream: u64) -> Vec<Event> {
+    pub(crate) fn close_watch(&mut self, stream: u64) -> Vec<Event> {
         self.watch(|watching, now, _| watching.close(now, stream))
     }
 
@@ -42,17 +42,17 @@ impl SimMember {
     }
 
     /// The client has read `charge` bytes of the stream.
-    pub fn watch_taken(&mut self, stream: u64, charge: usize) -> Vec<Event> {
+    pub(crate) fn watch_taken(&mut self, stream: u64, charge: usize) -> Vec<Event> {
         self.watch(|watching, now, _| watching.taken(now, stream, charge))
     }
 
     /// The watch machine processes the first `count` views in its queue, and does one step of catching up watchers.
-    pub fn watch_work(&mut self, count: usize) -> Vec<Event> {
+    pub(crate) fn watch_work(&mut self, count: usize) -> Vec<Event> {
         self.watch(|watching, now, view| watching.work(now, count, view))
     }
 
     /// The periodic tick of the watch machine and the lease keeper, every 100 ms.
-    pub fn beat(&mut self) -> Vec<Event> {
+    pub(crate) fn beat(&mut self) -> Vec<Event> {
         let now = self.now;
         if let Some(process) = &mut self.process {
             process.keeping.beat(now, &process.status());
@@ -73,7 +73,7 @@ impl SimMember {
     // Leases.
 
     /// The lease keeper's thread does one step.
-    pub fn lease_work(&mut self, expires: Instant) -> Vec<Event> {
+    pub(crate) fn lease_work(&mut self, expires: Instant) -> Vec<Event> {
         let (id, now) = (self.id, self.now);
         if let Some(process) = &mut self.process {
             for effect in process.keeping.work(now, &process.status()) {
@@ -99,14 +99,14 @@ impl SimMember {
 
     /// Asks for a lease whose id this member chooses, as the server does. Returns the ids of the lease and of the
     /// request. Nobody waits for the result.
-    pub fn grant_any(&mut self, ttl: i64, expires: Instant) -> Option<(i64, u64)> {
+    pub(crate) fn grant_any(&mut self, ttl: i64, expires: Instant) -> Option<(i64, u64)> {
         let id = ids::lease_id(self.process.as_mut()?.next_id(self.id));
         let request = InternalRaftRequest { lease_grant: Some(LeaseGrantRequest { id, ttl }), ..Default::default() };
         Some((id, self.propose_and_forget(request, expires)?))
     }
 
     /// Submits a request that needs no user, and whose result nobody waits for. Returns its id.
-    pub fn propose_and_forget(&mut self, request: InternalRaftRequest, expires: Instant) -> Option<u64> {
+    pub(crate) fn propose_and_forget(&mut self, request: InternalRaftRequest, expires: Instant) -> Option<u64> {
         Some(self.process.as_mut()?.propose_own(self.id, request, expires, None))
     }
 

@@ -34,7 +34,7 @@ impl SimMember {
     }
 
     /// Ends the log's round, unless that still needs its fsync.
-    pub fn finish_log(&mut self) -> Vec<Event> {
+    pub(crate) fn finish_log(&mut self) -> Vec<Event> {
         let now = self.now;
         self.run(|process, out| {
             if !process.log.needs_sync() {
@@ -91,7 +91,7 @@ impl SimMember {
     }
 
     /// Runs the jobs that the stages have started. Their errors stop nothing, as in a real member.
-    pub fn run_jobs(&mut self) {
+    pub(crate) fn run_jobs(&mut self) {
         self.run(|process, _| {
             for job in std::mem::take(&mut process.jobs) {
                 match job {
@@ -136,14 +136,14 @@ impl SimMember {
     }
 
     /// Whether a received snapshot waits for the backend, which may have other messages before it.
-    pub fn waits_to_install(&self) -> bool {
+    pub(crate) fn waits_to_install(&self) -> bool {
         self.process
             .as_ref()
             .is_some_and(|process| process.to_backend.iter().any(|message| matches!(message, ToBackend::Install(_))))
     }
 
     /// Adds a request for a defragmentation to the queue of apply.
-    pub fn defragment(&mut self) {
+    pub(crate) fn defragment(&mut self) {
         self.ask_to_defragment().and_then(|id| self.process.as_mut()?.requests.take(&id));
     }
 

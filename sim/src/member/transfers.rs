@@ -46,7 +46,7 @@ impl SimMember {
     }
 
     /// A snapshot begins to arrive, and breaks off after two thirds. Returns from where the next one has to send rows.
-    pub fn receive_part_of_snapshot(&mut self, message: &Message) -> Option<Revision> {
+    pub(crate) fn receive_part_of_snapshot(&mut self, message: &Message) -> Option<Revision> {
         let snapshots = self.process.as_ref()?.snapshots.clone();
         let (turn, body) = (snapshots.take_turn()?, message.snapshot.as_ref()?.data());
         sometimes!("transfer of a snapshot broke off");
@@ -58,7 +58,7 @@ impl SimMember {
     }
 
     /// The next snapshot for `to` leaves out the rows below `from`.
-    pub fn resume_snapshot(&mut self, to: u64, from: Revision) {
+    pub(crate) fn resume_snapshot(&mut self, to: u64, from: Revision) {
         self.run(|process, _| _ = process.transfers.wanted_by.insert(to, from));
     }
 

@@ -18,7 +18,7 @@ const PATIENCE_MS: u64 = 500;
 impl SimMember {
     /// Asks the member's tree. `question` gets the id of the request, which also identifies a new watcher. The
     /// response is an [`Event::Reply`](super::Event::Reply) with this id.
-    pub fn v2_ask(&mut self, question: impl FnOnce(u64) -> Question) -> Option<u64> {
+    pub(crate) fn v2_ask(&mut self, question: impl FnOnce(u64) -> Question) -> Option<u64> {
         let process = self.process.as_mut()?;
         let id = process.next_id(self.id);
         process.requests.insert(id);
@@ -28,13 +28,13 @@ impl SimMember {
     }
 
     /// The client of a watcher has left.
-    pub fn v2_unwatch(&mut self, id: u64, key: Vec<u8>) {
+    pub(crate) fn v2_unwatch(&mut self, id: u64, key: Vec<u8>) {
         self.run(|process, _| process.ask_apply(apply::Input::V2Unwatch { id, key }));
     }
 
     /// If this member leads and a node has expired by its clock, proposes to remove the node. Must be called at regular
     /// intervals.
-    pub fn v2_expire(&mut self) {
+    pub(crate) fn v2_expire(&mut self) {
         let (member, now) = (self.id, self.now);
         let Some(process) = &mut self.process else { return };
         let status = process.status();
@@ -52,7 +52,7 @@ impl SimMember {
     }
 
     /// The whole tree as it is now, and the index that this member has applied.
-    pub fn v2_tree(&mut self) -> Option<(u64, Found)> {
+    pub(crate) fn v2_tree(&mut self) -> Option<(u64, Found)> {
         let process = self.process.as_mut()?;
         let question = Box::new(Question::Get { path: b"/".to_vec() });
         let effects = process.apply.applier_mut().step([apply::Input::V2 { id: 0, question }]);

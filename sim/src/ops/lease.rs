@@ -50,7 +50,7 @@ impl LeaseOp {
     }
 
     /// Whether the leader's lease keeper answers this operation, without a log entry.
-    pub fn is_kept(&self) -> bool {
+    pub(crate) fn is_kept(&self) -> bool {
         matches!(self, LeaseOp::Keep { .. } | LeaseOp::Leave { .. } | LeaseOp::Left { .. })
     }
 

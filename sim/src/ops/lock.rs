@@ -52,7 +52,7 @@ pub enum LockOp {
 }
 
 impl LockOp {
-    pub fn room(&self) -> &str {
+    pub(crate) fn room(&self) -> &str {
         match self {
             LockOp::Enter { room, .. }
             | LockOp::Await { room, .. }
@@ -104,7 +104,7 @@ impl LockOp {
         Some((self.place(), if self.is_election() { Goal::Lead(value.clone().into()) } else { Goal::Lock }))
     }
 
-    pub fn is_read(&self) -> bool {
+    pub(crate) fn is_read(&self) -> bool {
         matches!(self, LockOp::Await { .. } | LockOp::Observe { .. })
     }
 
@@ -138,7 +138,7 @@ impl LockOp {
     }
 
     /// The range with the keys of all contenders.
-    pub fn contenders(&self) -> (String, String) {
+    pub(crate) fn contenders(&self) -> (String, String) {
         let first = format!("{}/", self.room());
         let end = prefix_end(&first);
         (first, end)
@@ -212,7 +212,7 @@ pub fn key(room: &str, lease: i64) -> String {
 }
 
 /// The key that [`LockOp::Fenced`] writes.
-pub fn guard(room: &str) -> String {
+pub(crate) fn guard(room: &str) -> String {
     format!("guard/{room}")
 }
 

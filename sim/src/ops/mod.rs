@@ -5,19 +5,25 @@
 //! the responses mean. [`OpAnswer`] is the answer to any of these operations.
 
 pub(crate) mod api;
+#[doc(hidden)]
 pub mod lease;
+#[doc(hidden)]
 pub mod lock;
+#[doc(hidden)]
 pub mod user;
+#[doc(hidden)]
 pub mod v2;
+#[doc(hidden)]
 pub mod watch;
 
 use std::fmt;
 
-pub use api::{ApiAnswer, ApiOp};
+pub(crate) use api::{ApiAnswer, ApiOp};
 pub use lease::LeaseOp;
 pub use lock::LockOp;
-pub use user::UserOp;
-pub use v2::{V2Answer, V2Op};
+pub(crate) use user::UserOp;
+pub use v2::V2Answer;
+pub(crate) use v2::V2Op;
 pub use watch::{WatchOp, WatchSpec};
 
 /// The prefixes of the keys that workloads write with the operations of this module, and with no other operation.
@@ -91,7 +97,7 @@ impl fmt::Display for OpAnswer {
 }
 
 /// The `range_end` that selects all keys with this prefix: the first key after all of them.
-pub fn prefix_end(prefix: &str) -> String {
+pub(crate) fn prefix_end(prefix: &str) -> String {
     let mut end = prefix.as_bytes().to_vec();
     match end.last_mut() {
         Some(last) if *last < 0x7f => *last += 1,

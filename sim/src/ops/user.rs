@@ -31,11 +31,11 @@ use crate::history::Outcome;
 use crate::words::{Words, text};
 
 /// The client that is the user `root`.
-pub const ADMIN: u64 = 1;
+pub(crate) const ADMIN: u64 = 1;
 const USERS: [&str; 3] = ["u0", "u1", "u2"];
 
 /// The user that a client is once users are on.
-pub fn user(client: u64) -> &'static str {
+pub(crate) fn user(client: u64) -> &'static str {
     if client == ADMIN { "root" } else { USERS[(client % USERS.len() as u64) as usize] }
 }
 
@@ -103,7 +103,7 @@ impl Access {
 
 impl UserOp {
     /// Whether only `root` may do this.
-    pub fn is_change(&self) -> bool {
+    pub(crate) fn is_change(&self) -> bool {
         !matches!(self, UserOp::Swap { .. })
     }
 

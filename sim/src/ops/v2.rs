@@ -33,7 +33,7 @@ use crate::words::{Words, text};
 /// The longest TTL that a scenario may request.
 const MOST_TTL_S: u64 = 86_400;
 /// The text of the answer to a `v2-wait` without an event of the past.
-pub const WAITS: &str = "waits";
+pub(crate) const WAITS: &str = "waits";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Method {
@@ -104,7 +104,7 @@ impl V2Op {
     }
 
     /// Whether the request goes through the log.
-    pub fn is_write(&self) -> bool {
+    pub(crate) fn is_write(&self) -> bool {
         matches!(self.method, Method::Put | Method::Post | Method::Delete)
     }
 
@@ -258,7 +258,7 @@ pub fn error_text(error: &Error) -> String {
 
 /// The node that was read and all nodes below it, ordered by their paths. Their TTLs are counted from the year 1970,
 /// because an answer from the tree has no time.
-pub fn listing(found: &Found) -> String {
+pub(crate) fn listing(found: &Found) -> String {
     let mut nodes = Vec::new();
     found.node.visit(&found.key, |path, node| nodes.push((text(path), image_text(&Image::of(node, 0)))));
     nodes.sort_unstable();

@@ -49,7 +49,7 @@ pub struct WatchSpec {
 }
 
 impl WatchSpec {
-    pub fn covers(&self, key: &[u8]) -> bool {
+    pub(crate) fn covers(&self, key: &[u8]) -> bool {
         match &self.end {
             None => key == self.key.as_bytes(),
             Some(end) => self.key.as_bytes() <= key && (end == ALL || key < end.as_bytes()),
@@ -74,7 +74,7 @@ impl WatchSpec {
     }
 }
 
-pub fn cancel(watcher: u64) -> WatchRequest {
+pub(crate) fn cancel(watcher: u64) -> WatchRequest {
     let cancel = WatchCancelRequest { watch_id: watcher as i64 };
     WatchRequest { request_union: Some(RequestUnion::CancelRequest(cancel)) }
 }

@@ -17,7 +17,7 @@ pub struct Artifacts {
 }
 
 impl Artifacts {
-    pub fn are_wanted(&self) -> bool {
+    pub(crate) fn are_wanted(&self) -> bool {
         self.pictures.is_some() || self.export.is_some()
     }
 

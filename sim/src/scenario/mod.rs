@@ -42,7 +42,7 @@ use crate::words::{Words, clip, parse_time_us, print_members};
 use crate::workload;
 
 /// The largest cluster that a scenario may have.
-pub const MOST_MEMBERS: u64 = 9;
+pub(crate) const MOST_MEMBERS: u64 = 9;
 /// The longest time that a scenario may state, in virtual time.
 const LONGEST_MS: u64 = 24 * 3_600_000;
 const MOST_CLIENTS: u64 = 1_000;
@@ -164,7 +164,7 @@ impl Scenario {
     }
 
     /// With a load, `until` is the time for faults and load, and the rest phase follows it.
-    pub fn has_load(&self) -> bool {
+    pub(crate) fn has_load(&self) -> bool {
         self.events.iter().any(|event| event.what.step().is_some_and(|step| step.workload().is_some()))
     }
 

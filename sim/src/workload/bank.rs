@@ -13,18 +13,18 @@ use super::{Kind, MOST_OPEN, Newest, Work};
 use crate::history::{Operation, Outcome};
 use crate::random::Random;
 
-pub const KIND: Kind = Kind { name: "bank", make: |_| Box::new(Bank::new()), weight: 6 };
+pub(crate) const KIND: Kind = Kind { name: "bank", make: |_| Box::new(Bank::new()), weight: 6 };
 
 pub const ACCOUNTS: u64 = 5;
 /// The balance of an account that does not exist yet.
-pub const INITIAL: u64 = 100;
+pub(crate) const INITIAL: u64 = 100;
 /// The prefix of all accounts; only transfers may write these keys.
-pub const PREFIX: &str = "bank";
+pub(crate) const PREFIX: &str = "bank";
 
 const MOST_MOVED: u64 = 30;
 
 /// The key of an account.
-pub fn account(bank: u64, number: u64) -> String {
+pub(crate) fn account(bank: u64, number: u64) -> String {
     format!("{PREFIX}{bank}.{number}")
 }
 
@@ -34,7 +34,7 @@ pub fn statement(bank: u64) -> (String, String) {
 }
 
 /// The balance of an account with this value; `None` if the value does not contain a balance.
-pub fn balance(value: &Option<String>) -> Option<u64> {
+pub(crate) fn balance(value: &Option<String>) -> Option<u64> {
     match value {
         None => Some(INITIAL),
         Some(value) => value.split_once('#')?.0.parse().ok(),

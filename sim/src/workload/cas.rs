@@ -11,7 +11,7 @@ use super::{Keys, Kind, Newest, Work, revealed};
 use crate::history::{Operation, Outcome};
 use crate::random::Random;
 
-pub const KIND: Kind = Kind { name: "cas", make: |_| Box::new(Swaps::new()), weight: 6 };
+pub(crate) const KIND: Kind = Kind { name: "cas", make: |_| Box::new(Swaps::new()), weight: 6 };
 
 const CHAINS: u64 = 3;
 

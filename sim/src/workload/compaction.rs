@@ -8,7 +8,7 @@ use super::{Kind, Plain};
 use crate::history::Operation;
 use crate::random::Random;
 
-pub const KIND: Kind = Kind { name: "compaction", make: |_| Plain::boxed("old", next), weight: 3 };
+pub(crate) const KIND: Kind = Kind { name: "compaction", make: |_| Plain::boxed("old", next), weight: 3 };
 
 const KEYS: u64 = 2;
 const FARTHEST_BEHIND: u64 = 60;

@@ -8,7 +8,7 @@ use super::{Kind, Plain};
 use crate::history::Operation;
 use crate::random::Random;
 
-pub const KIND: Kind = Kind { name: "deletes", make: |_| Plain::boxed("del", next), weight: 6 };
+pub(crate) const KIND: Kind = Kind { name: "deletes", make: |_| Plain::boxed("del", next), weight: 6 };
 
 const KEYS: u64 = 3;
 

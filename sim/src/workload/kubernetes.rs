@@ -8,7 +8,7 @@ use crate::history::{Operation, Outcome};
 use crate::ops::{LeaseOp, OpAnswer, WatchOp, WatchSpec, prefix_end};
 use crate::random::Random;
 
-pub const KIND: Kind = Kind { name: "kubernetes", make: |_| Box::<ApiServers>::default(), weight: 1 };
+pub(crate) const KIND: Kind = Kind { name: "kubernetes", make: |_| Box::<ApiServers>::default(), weight: 1 };
 
 const PODS: &str = "/registry/pods/";
 const PODS_A_NAMESPACE: u64 = 6;

@@ -11,7 +11,7 @@ use crate::history::{Operation, Outcome};
 use crate::ops::{LeaseOp, OpAnswer};
 use crate::random::Random;
 
-pub const KIND: Kind = Kind { name: "lease", make: |_| Box::new(Leases::default()), weight: 4 };
+pub(crate) const KIND: Kind = Kind { name: "lease", make: |_| Box::new(Leases::default()), weight: 4 };
 
 /// Each client has at most this many leases at a time.
 const MOST_LEASES: usize = 2;

@@ -46,22 +46,32 @@ use crate::history::{Operation, Outcome};
 use crate::ops::ApiOp;
 use crate::random::Random;
 
+#[doc(hidden)]
 pub mod api;
+#[doc(hidden)]
 pub mod api_server;
+#[doc(hidden)]
 pub mod bank;
-pub mod cas;
+pub(crate) mod cas;
+#[doc(hidden)]
 pub mod compaction;
-pub mod deletes;
+pub(crate) mod deletes;
+#[doc(hidden)]
 pub mod kubernetes;
+#[doc(hidden)]
 pub mod lease;
-pub mod probes;
-pub mod ranges;
-pub mod registers;
-pub mod serializable;
+pub(crate) mod probes;
+pub(crate) mod ranges;
+pub(crate) mod registers;
+pub(crate) mod serializable;
+#[doc(hidden)]
 pub mod sessions;
-pub mod shared;
+pub(crate) mod shared;
+#[doc(hidden)]
 pub mod users;
+#[doc(hidden)]
 pub mod v2;
+#[doc(hidden)]
 pub mod watch;
 
 /// A workload. All clients share one instance, so it knows the newest result that any client has received.

@@ -4,8 +4,8 @@ use super::{Kind, Plain};
 use crate::history::Operation;
 use crate::random::Random;
 
-pub const PUT: Kind = Kind { name: "put", make: |_| Plain::boxed("load", put), weight: 1 };
-pub const GET: Kind = Kind { name: "get", make: |_| Plain::boxed("load", get), weight: 1 };
+pub(crate) const PUT: Kind = Kind { name: "put", make: |_| Plain::boxed("load", put), weight: 1 };
+pub(crate) const GET: Kind = Kind { name: "get", make: |_| Plain::boxed("load", get), weight: 1 };
 
 /// Each client has its own key, so the many requests that are open during an outage are judged separately.
 fn put(work: &Plain, client: u64, _: &mut Random, fresh: &mut dyn FnMut() -> String) -> Operation {

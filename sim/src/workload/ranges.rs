@@ -8,7 +8,7 @@ use super::{Kind, MOST_OPEN, Work};
 use crate::history::{Operation, Outcome};
 use crate::random::Random;
 
-pub const KIND: Kind = Kind { name: "ranges", make: |_| Box::new(Ranges::default()), weight: 4 };
+pub(crate) const KIND: Kind = Kind { name: "ranges", make: |_| Box::new(Ranges::default()), weight: 4 };
 
 const SET: u64 = 8;
 

@@ -9,7 +9,7 @@ use super::{Keys, Kind, Recent, Work};
 use crate::history::{Operation, Outcome};
 use crate::random::Random;
 
-pub const KIND: Kind = Kind { name: "registers", make: |clients| Box::new(Registers::new(clients)), weight: 10 };
+pub(crate) const KIND: Kind = Kind { name: "registers", make: |clients| Box::new(Registers::new(clients)), weight: 10 };
 
 const SHARED: u64 = 2;
 

@@ -9,7 +9,7 @@ use super::{Kind, Plain};
 use crate::history::Operation;
 use crate::random::Random;
 
-pub const KIND: Kind = Kind { name: "serializable", make: |_| Plain::boxed("ser", next), weight: 6 };
+pub(crate) const KIND: Kind = Kind { name: "serializable", make: |_| Plain::boxed("ser", next), weight: 6 };
 
 const KEYS: u64 = 4;
 

@@ -13,8 +13,8 @@ use crate::history::{Operation, Outcome};
 use crate::ops::{LeaseOp, LockOp, OpAnswer, lock};
 use crate::random::Random;
 
-pub const LOCK: Kind = Kind { name: "lock", make: |_| Sessions::boxed("lock", 200_000), weight: 6 };
-pub const ELECTION: Kind = Kind { name: "election", make: |_| Sessions::boxed("elect", 300_000), weight: 6 };
+pub(crate) const LOCK: Kind = Kind { name: "lock", make: |_| Sessions::boxed("lock", 200_000), weight: 6 };
+pub(crate) const ELECTION: Kind = Kind { name: "election", make: |_| Sessions::boxed("elect", 300_000), weight: 6 };
 
 /// Most sessions meet in the first of two rooms, so that its queue is long.
 const SECOND_ROOM_PERMILLE: u64 = 200;

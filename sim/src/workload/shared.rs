@@ -8,7 +8,7 @@ use super::{Kind, Plain};
 use crate::history::Operation;
 use crate::random::Random;
 
-pub const KIND: Kind = Kind { name: "shared", make: |_| Plain::boxed("hot", next), weight: 10 };
+pub(crate) const KIND: Kind = Kind { name: "shared", make: |_| Plain::boxed("hot", next), weight: 10 };
 
 const HOT: u64 = 3;
 

@@ -15,7 +15,7 @@ use crate::history::{Operation, Outcome};
 use crate::ops::{WatchOp, WatchSpec, prefix_end};
 use crate::random::Random;
 
-pub const KIND: Kind = Kind { name: "watch", make: |_| Box::new(Watching::new()), weight: 5 };
+pub(crate) const KIND: Kind = Kind { name: "watch", make: |_| Box::new(Watching::new()), weight: 5 };
 
 const KEYS: u64 = 3;
 /// Each client has at most this many watchers at a time.

@@ -170,7 +170,7 @@ impl Site {
 
 impl World {
     /// Proposes a membership change at the member `by`. A proposal that fails is not repeated.
-    pub fn change_membership(&mut self, by: u64, change: Change) {
+    pub(crate) fn change_membership(&mut self, by: u64, change: Change) {
         let mut request = change.request();
         if let reconfigure::Change::Add { max_learners, .. } = &mut request {
             *max_learners = self.site.learner_limit(by);
@@ -210,7 +210,7 @@ impl World {
     }
 
     /// Removes a machine permanently, together with its disk.
-    pub fn lose(&mut self, id: u64) {
+    pub(crate) fn lose(&mut self, id: u64) {
         self.site.say(&format!("{id:x} is lost, and its disk with it"));
         self.retire(id, Place::Lost, "lost");
         let shown = self.site.show(&Seen::Lost { member: id });

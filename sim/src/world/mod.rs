@@ -89,7 +89,7 @@ use crate::director::{self, Director};
 use crate::facts::Fact;
 use crate::fault::{self, wipe};
 use crate::knobs::Knobs;
-pub use crate::machine::{Machine, PowerCut};
+pub use crate::machine::Machine;
 use crate::network::Network;
 use crate::profiler;
 use crate::report::{Report, Run, Verdict};
@@ -174,7 +174,7 @@ impl World {
         World::with_plugins(script, options, Plugins::default())
     }
 
-    pub fn with_plugins(script: Script, options: Options, plugins: Plugins) -> World {
+    pub(crate) fn with_plugins(script: Script, options: Options, plugins: Plugins) -> World {
         let mut acts = Vec::new();
         let (seed, knobs, scenario) = match script {
             Script::Seed { seed, mut knobs } if knobs.faults.contains(fault::operator::KIND.name) => {
@@ -285,7 +285,7 @@ impl World {
     }
 
     /// The time of the next event; `None` if the run is over.
-    pub fn next_time_us(&self) -> Option<u64> {
+    pub(crate) fn next_time_us(&self) -> Option<u64> {
         if self.site.has_failed() {
             return None;
         }
@@ -323,7 +323,7 @@ impl World {
     }
 
     /// Like [`World::finish`], with the figures.
-    pub fn into_run(mut self) -> Run {
+    pub(crate) fn into_run(mut self) -> Run {
         if !self.site.has_failed() {
             self.site.now_us = self.site.end_us;
             self.guarded(World::check_the_end);

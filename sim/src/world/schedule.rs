@@ -57,7 +57,7 @@ impl FaultSchedule {
 }
 
 impl World {
-    pub fn put_out(&mut self, id: u64, dead: bool) {
+    pub(crate) fn put_out(&mut self, id: u64, dead: bool) {
         self.site.out.insert(id, dead);
         if dead && fault::Target::is_up(self, id) {
             self.site.machine(id).member.kill();
@@ -65,7 +65,7 @@ impl World {
         }
     }
 
-    pub fn put_in(&mut self, id: u64) {
+    pub(crate) fn put_in(&mut self, id: u64) {
         self.site.out.remove(&id);
     }
 

@@ -63,7 +63,7 @@ pub struct KeyRow {
 impl KeyRow {
     /// Whether the row belongs to no key. When etcd 3.6 restores a snapshot and bumps the revision, it writes such a
     /// row at the new revision. A compaction removes the row when the restored member starts for the first time.
-    pub fn is_marker(&self) -> bool {
+    pub(crate) fn is_marker(&self) -> bool {
         self.value.is_empty()
     }
 
@@ -130,7 +130,7 @@ impl<S: ReadAt> Etcd<S> {
 
     /// Validates the entries of `meta`, `auth`, `lease`, `members`, `members_removed` and `alarm`. So damage in
     /// these buckets is detected before a member uses the database.
-    pub fn check_entries(&self) -> Result<(), Error> {
+    pub(crate) fn check_entries(&self) -> Result<(), Error> {
         self.progress()?;
         self.auth()?;
         self.leases()?.try_for_each(|lease| lease.map(drop))?;

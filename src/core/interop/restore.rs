@@ -33,7 +33,7 @@ impl Plan {
         Ok(store.entry(Bucket::Cluster, PLAN_KEY)?.and_then(|row| serde_json::from_slice(&row).ok()))
     }
 
-    pub fn to_row(self) -> Vec<u8> {
+    pub(crate) fn to_row(self) -> Vec<u8> {
         serde_json::to_vec(&self).expect("numbers")
     }
 }

@@ -26,11 +26,11 @@ impl Default for Sha256 {
 
 #[cfg(not(feature = "aws-lc"))]
 #[derive(Default)]
-pub struct Sha256(sha2::Sha256);
+pub(crate) struct Sha256(sha2::Sha256);
 
 #[cfg(not(feature = "aws-lc"))]
 impl Sha256 {
-    pub fn update(&mut self, bytes: &[u8]) {
+    pub(crate) fn update(&mut self, bytes: &[u8]) {
         sha2::Digest::update(&mut self.0, bytes);
     }
 

@@ -27,7 +27,7 @@ pub struct Status {
 /// Computes the status of a database. The caller passes all buckets in the order of their names, and after each
 /// bucket its rows.
 #[derive(Debug, Default)]
-pub struct Counter {
+pub(crate) struct Counter {
     status: Status,
     is_history: bool,
     is_meta: bool,
@@ -37,13 +37,13 @@ pub struct Counter {
 }
 
 impl Counter {
-    pub fn bucket(&mut self, name: &[u8]) {
+    pub(crate) fn bucket(&mut self, name: &[u8]) {
         self.add(name);
         self.is_history = name == KEY.as_bytes();
         self.is_meta = name == b"meta";
     }
 
-    pub fn row(&mut self, key: &[u8], value: &[u8]) {
+    pub(crate) fn row(&mut self, key: &[u8], value: &[u8]) {
         self.add(key);
         self.add(value);
         if self.is_history {
@@ -61,7 +61,7 @@ impl Counter {
         }
     }
 
-    pub fn finish(self, total_bytes: u64) -> Status {
+    pub(crate) fn finish(self, total_bytes: u64) -> Status {
         Status { total_bytes, total_keys: self.keys.len() as u64, ..self.status }
     }
 

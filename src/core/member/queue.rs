@@ -41,7 +41,7 @@ use super::ops::{created_at, first_pair, modified_at, op, revision_of};
 use crate::mvcc::read::prefix_end;
 
 /// The error of `Lock` if the contender's key is gone at the end of its wait.
-pub const SESSION_EXPIRED: &str = "mutex: session is expired";
+pub(crate) const SESSION_EXPIRED: &str = "mutex: session is expired";
 /// The error of a campaign or a proclamation if the contender's key is gone.
 pub const NOT_LEADER: &str = "election: not leader";
 
@@ -537,7 +537,7 @@ pub fn has_place(own: &RangeResponse, revision: i64) -> bool {
 }
 
 /// Whether the key exists. Only [`has_place`] tells whether it is the contender's.
-pub fn is_queued(own: &RangeResponse) -> bool {
+pub(crate) fn is_queued(own: &RangeResponse) -> bool {
     !own.kvs.is_empty()
 }
 

@@ -44,7 +44,7 @@ pub fn is_unfinished(name: &str) -> bool {
 
 /// Replaces the member's store by the store of a received snapshot. The log must already start after the snapshot,
 /// so that the next boot can complete the replacement if a crash interrupts it.
-pub fn put_in_place(disk: &dyn Disk, index: u64) -> io::Result<()> {
+pub(crate) fn put_in_place(disk: &dyn Disk, index: u64) -> io::Result<()> {
     if mutation!(StoreReplacedInPlace) {
         return write_over_store(disk, index);
     }
@@ -75,7 +75,7 @@ pub fn install(disk: &Arc<dyn Disk>, index: u64, options: mvcc::Options) -> Resu
 }
 
 /// Deletes the store of a received snapshot that was refused.
-pub fn discard(disk: &dyn Disk, index: u64) -> io::Result<()> {
+pub(crate) fn discard(disk: &dyn Disk, index: u64) -> io::Result<()> {
     if !mutation!(InstalledBeforeLog) {
         disk.remove(&path(index))?;
     }
@@ -136,7 +136,7 @@ pub fn receive(disk: &Arc<dyn Disk>, image: &dyn ReadAt, bytes: u64, meta: &Snap
 }
 
 /// Like [`receive`], with the v2 store that an etcd has sent beside the database.
-pub fn receive_with(
+pub(crate) fn receive_with(
     disk: &Arc<dyn Disk>,
     image: &dyn ReadAt,
     bytes: u64,

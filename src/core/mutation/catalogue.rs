@@ -114,7 +114,7 @@ impl Mutation {
 
     /// Always false: this build contains no mutations.
     #[cfg(not(feature = "simulation"))]
-    pub const fn is_on(self) -> bool {
+    pub(crate) const fn is_on(self) -> bool {
         false
     }
 

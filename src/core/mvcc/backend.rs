@@ -24,7 +24,7 @@ use redb::{
     WriteTransaction,
 };
 
-use super::blocks::{Blocks, Poison, directory};
+use super::blocks::{Blocks, directory};
 use super::damage;
 use super::defrag::{self, Copy, Old};
 use super::findings::{DamageSignal, Place};
@@ -271,7 +271,7 @@ impl Backend {
     }
 
     /// The part of [`Backend::commit`] that must succeed. [`Backend::follow_commit`] must come next.
-    pub fn commit_to_store(&mut self, batch: &Batch) -> Result<Committed, Error> {
+    pub(crate) fn commit_to_store(&mut self, batch: &Batch) -> Result<Committed, Error> {
         if self.failed {
             return Err(Error::Storage(format!("the store {} failed before: restart the member", self.path)));
         }
@@ -297,7 +297,7 @@ impl Backend {
     }
 
     /// The part of [`Backend::commit`] that may fail: it writes only to files that the store can do without.
-    pub fn follow_commit(&mut self, batch: &Batch) {
+    pub(crate) fn follow_commit(&mut self, batch: &Batch) {
         self.repeat_in_copy(batch);
         self.close_old_files();
     }
@@ -313,11 +313,6 @@ impl Backend {
     pub fn poison(&self) {
         self.file.poison().set();
         self.old.lock().iter().for_each(Old::poison);
-    }
-
-    /// A handle with the same effect as [`Backend::poison`], for callers without access to the backend.
-    pub fn poison_handle(&self) -> Poison {
-        self.file.poison().clone()
     }
 
     /// The signal stays valid over defragmentations and received snapshots.

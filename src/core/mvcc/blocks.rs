@@ -60,10 +60,10 @@ pub(super) const NOT_CACHED: &str = "the data is not cached";
 /// the crash of a process. Otherwise redb would still write to the file while its database is dropped, which a
 /// crashed process cannot do.
 #[derive(Clone, Debug, Default)]
-pub struct Poison(Arc<AtomicBool>);
+pub(crate) struct Poison(Arc<AtomicBool>);
 
 impl Poison {
-    pub fn set(&self) {
+    pub(crate) fn set(&self) {
         self.0.store(true, Ordering::SeqCst);
     }
 

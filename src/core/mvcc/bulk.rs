@@ -109,7 +109,7 @@ impl Loader {
     }
 
     /// Like [`Loader::finish`], with another name in the same directory.
-    pub fn finish_as(mut self, path: &str) -> Result<(), Error> {
+    pub(crate) fn finish_as(mut self, path: &str) -> Result<(), Error> {
         self.guarded(|loader| {
             loader.commit(Durability::Immediate)?;
             Ok(loader.db.take().expect("it is open").close()?)

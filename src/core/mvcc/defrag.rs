@@ -208,7 +208,7 @@ impl Backend {
         self.live.size_bytes().saturating_sub_signed(self.values.source().saved_bytes)
     }
 
-    pub fn expendable(&self) -> Expendable {
+    pub(crate) fn expendable(&self) -> Expendable {
         Expendable { copy: self.copy.as_ref().map(|copy| copy.file.clone()), old: self.old.clone() }
     }
 
@@ -347,7 +347,7 @@ impl Backend {
 
     /// Makes this backend the successor of `former`, whose store was replaced by a received snapshot. Readers of
     /// the former store can continue. If the former store was being defragmented, its copy is abandoned.
-    pub fn succeed(&mut self, mut former: Backend) {
+    pub(crate) fn succeed(&mut self, mut former: Backend) {
         self.signal = former.signal.clone();
         self.signal.follow(&self.readers);
         if former.copy.is_some() {

@@ -115,7 +115,7 @@ pub fn row_key(revision: Revision) -> RowKey {
 }
 
 /// The revision in a row key, or `None` if the bytes are not a row key.
-pub fn parse_row_key(key: &[u8]) -> Option<Revision> {
+pub(crate) fn parse_row_key(key: &[u8]) -> Option<Revision> {
     let key: &RowKey = key.try_into().ok()?;
     let main = i64::from_be_bytes(key[..8].try_into().ok()?);
     let sub = i64::from_be_bytes(key[9..].try_into().ok()?);

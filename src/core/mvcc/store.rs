@@ -286,7 +286,7 @@ impl Store {
         self.set(bucket, key, None);
     }
 
-    pub fn bucket_get(&self, bucket: Bucket, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+    pub(crate) fn bucket_get(&self, bucket: Bucket, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         self.base.bucket_get(bucket, key, &self.stamp)
     }
 
@@ -317,7 +317,7 @@ impl Store {
     }
 
     /// The number of changes in the open batch.
-    pub fn pending_ops(&self) -> usize {
+    pub(crate) fn pending_ops(&self) -> usize {
         self.pending.ops
     }
 
@@ -345,7 +345,7 @@ impl Store {
         !self.pending.deletes.is_empty() || self.pending.overlay.changes_other_than(Bucket::Lease)
     }
 
-    pub fn is_committing(&self) -> bool {
+    pub(crate) fn is_committing(&self) -> bool {
         self.committing.is_some()
     }
 

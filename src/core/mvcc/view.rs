@@ -159,7 +159,12 @@ impl View {
 
     /// Calls `f` with the keys below a prefix and their sizes, in order and in the newest state of the store. If two
     /// keys `are_alike`, `f` may get the first one for both, and for all between them.
-    pub fn for_each_size(&self, prefix: &[u8], are_alike: impl Fn(&[u8], &[u8]) -> bool, f: impl FnMut(&[u8], Size)) {
+    pub(crate) fn for_each_size(
+        &self,
+        prefix: &[u8],
+        are_alike: impl Fn(&[u8], &[u8]) -> bool,
+        f: impl FnMut(&[u8], Size),
+    ) {
         self.index.for_each_size(prefix, are_alike, f);
     }
 
@@ -279,7 +284,7 @@ impl View {
     }
 
     /// Like [`View::with_rows`], but faster, because a row may lack its value. `f` also gets its length with the value.
-    pub fn with_heads(
+    pub(crate) fn with_heads(
         &self,
         revisions: &[Revision],
         mut f: impl FnMut(Revision, &[u8], usize) -> Result<bool, Error>,

@@ -14,7 +14,7 @@ pub fn list(context: &mut Context) -> Result<(), Failure> {
 }
 
 /// Disarms all alarms, one after the other. As in etcdctl, the printed answer has no header.
-pub fn disarm(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn disarm(context: &mut Context) -> Result<(), Failure> {
     no_arguments(context, "alarm disarm command accepts no arguments")?;
     let client = Client::open(context)?;
     let deadline = client.deadline();

@@ -13,12 +13,12 @@ const ROOT: &str = "root";
 /// The server's refusal to enable authentication while the user `root` lacks the role `root`.
 const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
 
-pub static ENABLE_LONG: &str = "The user root has to exist. It gets the role root if it does not have it yet.
+pub(crate) static ENABLE_LONG: &str = "The user root has to exist. It gets the role root if it does not have it yet.
 ";
 
 /// As in etcdctl, the role `root` is created and granted only if the server misses it. If there is no user `root`,
 /// the command fails.
-pub fn enable(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn enable(context: &mut Context) -> Result<(), Failure> {
     let [] = texts(context, "auth enable command does not accept any arguments")?;
     let client = Client::open(context)?;
     while let Err(failure) = client.auth_enable(AuthEnableRequest {}) {
@@ -32,7 +32,7 @@ pub fn enable(context: &mut Context) -> Result<(), Failure> {
     Ok(())
 }
 
-pub fn disable(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn disable(context: &mut Context) -> Result<(), Failure> {
     let [] = texts(context, "auth disable command does not accept any arguments")?;
     Client::open(context)?.auth_disable(AuthDisableRequest {})?;
     emit(b"Authentication Disabled\n");

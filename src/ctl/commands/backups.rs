@@ -14,19 +14,22 @@ use crate::client::{Client, Settings, block_on};
 use crate::offline::backups;
 use crate::{Context, Failure, code, say_error};
 
-pub static LIST_LONG: &str = "Without a folder, lists the backups in the --backup-dir of every server at the endpoints.
+pub(crate) static LIST_LONG: &str =
+    "Without a folder, lists the backups in the --backup-dir of every server at the endpoints.
 ";
-pub static VERIFY_LONG: &str = "Reads each file completely: its digest, its pages, and its rows as a restore would.
+pub(crate) static VERIFY_LONG: &str =
+    "Reads each file completely: its digest, its pages, and its rows as a restore would.
 For a folder, verifies all backups in it. Fails if a backup is damaged, and names it.
 ";
-pub static NOW_LONG: &str = "The leader takes the backup, so --endpoints has to include the leader. There is no time
+pub(crate) static NOW_LONG: &str =
+    "The leader takes the backup, so --endpoints has to include the leader. There is no time
 limit unless --command-timeout is given.
 ";
 
 const HEAD: [&str; 4] = ["name", "taken", "revision", "size"];
 const VERIFIED_HEAD: [&str; 5] = ["name", "revision", "total keys", "total size", "verdict"];
 
-pub fn list(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn list(context: &mut Context) -> Result<(), Failure> {
     let found = match context.flags.args.clone().as_slice() {
         [] => {
             let settings = Client::open(context)?.settings;
@@ -57,7 +60,7 @@ pub fn list(context: &mut Context) -> Result<(), Failure> {
     context.printer.listing(&HEAD, rows, &Value::Array(found))
 }
 
-pub fn verify(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn verify(context: &mut Context) -> Result<(), Failure> {
     choose(context)?;
     if context.flags.args.is_empty() {
         return Err(Failure::new(code::BAD_ARGS, "backups verify expects files or folders"));
@@ -108,7 +111,7 @@ pub fn verify(context: &mut Context) -> Result<(), Failure> {
     }
 }
 
-pub fn now(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn now(context: &mut Context) -> Result<(), Failure> {
     if !context.flags.args.is_empty() {
         return Err(Failure::new(code::BAD_ARGS, "backups now accepts no arguments"));
     }

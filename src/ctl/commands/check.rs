@@ -22,19 +22,19 @@ use crate::flags::{Flag, Flags, Kind, flag};
 use crate::progress;
 use crate::{Context, Failure, code, emit, missing};
 
-pub static PERF_FLAGS: &[Flag] = &[
+pub(crate) static PERF_FLAGS: &[Flag] = &[
     flag("load", Kind::Text, "s", "the load: s(small), m(medium), l(large), xl(xLarge)"),
     flag("prefix", Kind::Text, "/etcdctl-check-perf/", "prefix of the written keys"),
     flag("auto-compact", Kind::Bool, "false", "compact the store afterwards"),
     flag("auto-defrag", Kind::Bool, "false", "defragment the store afterwards"),
 ];
-pub static DATASCALE_FLAGS: &[Flag] = &[
+pub(crate) static DATASCALE_FLAGS: &[Flag] = &[
     flag("load", Kind::Text, "s", "the load: s(small), m(medium), l(large), xl(xLarge)"),
     flag("prefix", Kind::Text, "/etcdctl-check-datascale/", "prefix of the written keys"),
     flag("auto-compact", Kind::Bool, "false", "compact the store afterwards"),
     flag("auto-defrag", Kind::Bool, "false", "defragment the store afterwards"),
 ];
-pub static DATASCALE_LONG: &str = "With several endpoints, the memory usage of the first one is measured.
+pub(crate) static DATASCALE_LONG: &str = "With several endpoints, the memory usage of the first one is measured.
 ";
 
 const PERF_SECONDS: u64 = 60;
@@ -78,7 +78,7 @@ struct Outcome {
     errors: BTreeMap<String, u64>,
 }
 
-pub fn perf(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn perf(context: &mut Context) -> Result<(), Failure> {
     let load = Load::of(&context.flags, [150, 1_000, 8_000, 15_000])?;
     let writers = Arc::new(Writers::open(context, load.clients, (256, 1_024))?);
     block_on(async {
@@ -191,7 +191,7 @@ fn errors(outcome: &Outcome) -> String {
     "FAIL: too many errors\n".to_string() + &lines.collect::<String>()
 }
 
-pub fn datascale(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn datascale(context: &mut Context) -> Result<(), Failure> {
     let load = Load::of(&context.flags, [10_000, 100_000, 1_000_000, 3_000_000])?;
     let writers = Arc::new(Writers::open(context, load.clients, (512, 512))?);
     let endpoint = context.flags.list("endpoints").into_iter().next().unwrap_or_default();

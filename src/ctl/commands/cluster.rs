@@ -13,7 +13,7 @@ use crate::offline::restore::{StoreHashes, summarized, sums};
 use crate::offline::{Event, Request};
 use crate::{Context, Failure, code, emit};
 
-pub static RESTORE_FLAGS: &[Flag] = &[
+pub(crate) static RESTORE_FLAGS: &[Flag] = &[
     flag("initial-cluster", Kind::Text, "", "the members of the new cluster: name=peerURL,name=peerURL"),
     flag("initial-cluster-token", Kind::Text, "etcd-cluster", "the token of the new cluster"),
     flag("output", Kind::Text, "", "where to put the members' data directories, each under its member's name"),
@@ -25,7 +25,7 @@ pub static RESTORE_FLAGS: &[Flag] = &[
     snapshot::BUMP_REVISION,
     snapshot::MARK_COMPACTED,
 ];
-pub static RESTORE_LONG: &str = "Each directory is the --data-dir of one member; start all of them with the same
+pub(crate) static RESTORE_LONG: &str = "Each directory is the --data-dir of one member; start all of them with the same
 --initial-cluster and --initial-cluster-token.
 ";
 

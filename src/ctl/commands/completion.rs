@@ -6,7 +6,7 @@ use lockstep_host::golang::quote;
 use crate::complete::{COMMAND, SHELLS};
 use crate::{Context, Failure, code, emit};
 
-pub static LONG: &str = "In bash:
+pub(crate) static LONG: &str = "In bash:
 
 $ source <(lockstepctl completion bash)
 
@@ -81,7 +81,7 @@ Register-ArgumentCompleter -Native -CommandName 'NAME' -ScriptBlock {
 }
 "#;
 
-pub fn run(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn run(context: &mut Context) -> Result<(), Failure> {
     let [shell] = context.flags.args.as_slice() else {
         let text = format!("accepts 1 arg(s), received {}", context.flags.args.len());
         return Err(Failure::new(code::ERROR, text));

@@ -12,7 +12,7 @@ use crate::client::{Client, block_on};
 use crate::flags::{Flag, Kind, flag};
 use crate::{Context, Failure, code, emit, missing, say_error};
 
-pub static FLAGS: &[Flag] = &[
+pub(crate) static FLAGS: &[Flag] = &[
     flag("data-dir", Kind::Text, "", "defragment the data directory of a stopped member, instead of the endpoints"),
     flag("wal-dir", Kind::Text, "", "the directory of its log (within the data directory by default)"),
 ];

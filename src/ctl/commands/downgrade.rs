@@ -6,17 +6,17 @@ use lockstep_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::client::Client;
 use crate::{Context, Failure, code};
 
-pub fn validate(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn validate(context: &mut Context) -> Result<(), Failure> {
     let version = version(context)?;
     send(context, DowngradeAction::Validate, version)
 }
 
-pub fn enable(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn enable(context: &mut Context) -> Result<(), Failure> {
     let version = version(context)?;
     send(context, DowngradeAction::Enable, version)
 }
 
-pub fn cancel(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn cancel(context: &mut Context) -> Result<(), Failure> {
     send(context, DowngradeAction::Cancel, String::new())
 }
 

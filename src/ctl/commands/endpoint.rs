@@ -16,12 +16,12 @@ use crate::{Context, Failure, code, missing, security};
 pub static SHARED: &[Flag] =
     &[flag("cluster", Kind::Bool, "false", "use the endpoints of every member in the cluster's list")];
 pub static HASHKV_FLAGS: &[Flag] = &[flag("rev", Kind::Int, "0", "newest revision to hash (all by default)")];
-pub static STATUS_LONG: &str = "With --write-out=simple every endpoint is a line of comma-separated items:
+pub(crate) static STATUS_LONG: &str = "With --write-out=simple every endpoint is a line of comma-separated items:
 endpoint, ID, version, storage version, db size, in use, percentage not in use, quota, is leader, is learner,
 raft term, raft index, raft applied index, errors, downgrade target version, downgrade enabled.
 ";
 
-pub fn health(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn health(context: &mut Context) -> Result<(), Failure> {
     let mut settings = Settings::read(context)?;
     let endpoints = endpoints(context, &mut settings)?;
     let mut list: Vec<Health> = block_on(async {
@@ -93,7 +93,7 @@ pub fn status(context: &mut Context) -> Result<(), Failure> {
     if failed { Err(Failure::silent(code::ERROR)) } else { Ok(()) }
 }
 
-pub fn hashkv(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn hashkv(context: &mut Context) -> Result<(), Failure> {
     let revision = context.flags.int("rev");
     let mut client = Client::open(context)?;
     let mut list = Vec::new();

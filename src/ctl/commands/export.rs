@@ -16,7 +16,7 @@ use crate::{Context, Failure, code, emit, say_error};
 /// A smaller database fits every quota that is of any use.
 const NOTABLE_BYTES: u64 = 512 << 10;
 
-pub static FLAGS: &[Flag] = &[
+pub(crate) static FLAGS: &[Flag] = &[
     flag("data-dir", Kind::Text, "", "the data directory of the stopped lockstepd, which is only read"),
     flag("wal-dir", Kind::Text, "", "the directory of its log (within its data directory by default)"),
     flag("to-etcd", Kind::Text, "", "the data directory to make"),
@@ -25,7 +25,8 @@ pub static FLAGS: &[Flag] = &[
     flag("ignore-v2-keys", Kind::Bool, "false", "leave out the keys, users and roles of the v2 API"),
     in_place::DELETE_OLD,
 ];
-pub static LONG: &str = "Keeps ids, members, revisions, leases and the raft state: start etcd with the flags that
+pub(crate) static LONG: &str =
+    "Keeps ids, members, revisions, leases and the raft state: start etcd with the flags that
 lockstepd had, and --data-dir={the --to-etcd directory}. The members of a cluster can be exported one at a time, while
 the others run. Never start lockstepd with the old directory again: it would forget what the etcd has acknowledged.
 

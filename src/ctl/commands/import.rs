@@ -12,7 +12,7 @@ use crate::offline::swap::Program;
 use crate::progress::Flow;
 use crate::{Context, Failure, code, emit, say_error};
 
-pub static FLAGS: &[Flag] = &[
+pub(crate) static FLAGS: &[Flag] = &[
     flag("from-etcd", Kind::Text, "", "the data directory of the stopped etcd, which is only read"),
     flag("from-wal-dir", Kind::Text, "", "the directory of its log (within its data directory by default)"),
     flag("data-dir", Kind::Text, "", "the data directory to make"),
@@ -22,7 +22,8 @@ pub static FLAGS: &[Flag] = &[
     flag("prepare", Kind::Bool, "false", "convert the data of a running etcd, to shorten the import of its directory"),
     flag("check", Kind::Bool, "false", "import nothing, and check whether the running cluster can be imported"),
 ];
-pub static LONG: &str = "Keeps ids, members, revisions, leases and the raft state: start lockstepd with the flags that
+pub(crate) static LONG: &str =
+    "Keeps ids, members, revisions, leases and the raft state: start lockstepd with the flags that
 etcd had, and this --data-dir. The data directory of etcd is not changed, unless it is also the --data-dir. Then it is
 converted in place, and the command may be repeated.
 

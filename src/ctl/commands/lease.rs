@@ -27,7 +27,7 @@ pub fn revoke(context: &mut Context) -> Result<(), Failure> {
     context.printer.lease_revoke(id, &response)
 }
 
-pub fn timetolive(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn timetolive(context: &mut Context) -> Result<(), Failure> {
     one_argument(context, "lease timetolive command needs lease ID as argument")?;
     let client = Client::open(context)?;
     let id = lease_id(&context.flags.args[0])?;
@@ -41,7 +41,7 @@ pub fn list(context: &mut Context) -> Result<(), Failure> {
     context.printer.leases(&response)
 }
 
-pub fn keepalive(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn keepalive(context: &mut Context) -> Result<(), Failure> {
     let id = lease_id(one_argument(context, "lease keep-alive command needs lease ID as argument")?)?;
     let client = Client::open(context)?;
     if context.flags.bool("once") {

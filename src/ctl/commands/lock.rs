@@ -12,7 +12,7 @@ use crate::{Context, Failure, code, missing, say_error};
 pub static FLAGS: &[Flag] =
     &[flag("ttl", Kind::Int, "10", "TTL of the lock's lease in seconds, after which a crashed holder loses the lock")];
 
-pub static LONG: &str = "Waits for the lock, prints the key that holds it, and releases it on SIGINT or SIGTERM.
+pub(crate) static LONG: &str = "Waits for the lock, prints the key that holds it, and releases it on SIGINT or SIGTERM.
 
 A command is run while the lock is held, with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment:
 

@@ -12,13 +12,13 @@ use crate::offline::log_dump::{Line, Value, What, Words, dump};
 use crate::printer::Format;
 use crate::{Context, Failure, code, emit_live};
 
-pub static DUMP_FLAGS: &[Flag] = &[
+pub(crate) static DUMP_FLAGS: &[Flag] = &[
     flag("data-dir", Kind::Text, "", "the data directory of a stopped member"),
     flag("wal-dir", Kind::Text, "", "the directory of its log (within the data directory by default)"),
     flag("start-index", Kind::Int, "0", "index of the first entry to show (the oldest one by default)"),
     flag("entry-type", Kind::List, "Normal,ConfigChange", "the types of entries to show"),
 ];
-pub static DUMP_LONG: &str =
+pub(crate) static DUMP_LONG: &str =
     "Types of entries: Normal, ConfigChange, InternalRaftRequest, or one type of these: IRRRange,
 IRRPut, IRRDeleteRange, IRRTxn, IRRCompaction, IRRLeaseGrant, IRRLeaseRevoke, IRRLeaseCheckpoint.
 ";
@@ -35,7 +35,7 @@ const KINDS: &[(&str, &str)] = &[
     ("IRRLeaseCheckpoint", "lease_checkpoint"),
 ];
 
-pub fn dump_log(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn dump_log(context: &mut Context) -> Result<(), Failure> {
     context.printer.choose(&context.flags.text("write-out"), false)?;
     let is_json = match context.printer.format {
         Format::Simple => false,

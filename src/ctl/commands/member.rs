@@ -15,12 +15,12 @@ pub static ADD_FLAGS: &[Flag] = &[
     flag("replica", Kind::Bool, "false", "add it as a replica: a learner that serves all clients, and stays a learner"),
 ];
 pub static UPDATE_FLAGS: &[Flag] = &[flag("peer-urls", Kind::Text, "", "comma-separated new peer URLs of the member")];
-pub static LIST_FLAGS: &[Flag] =
+pub(crate) static LIST_FLAGS: &[Flag] =
     &[flag("consistency", Kind::Text, "l", "linearizable (l) or serializable (s) read of the member list")];
-pub static LIST_LONG: &str = "With --write-out=simple every member is a line of comma-separated items:
+pub(crate) static LIST_LONG: &str = "With --write-out=simple every member is a line of comma-separated items:
 ID, status, name, peer addresses, client addresses, is learner.
 ";
-pub static ADD_LONG: &str = "With --write-out=simple, also prints the settings to start the new member with.
+pub(crate) static ADD_LONG: &str = "With --write-out=simple, also prints the settings to start the new member with.
 ";
 
 pub fn add(context: &mut Context) -> Result<(), Failure> {
@@ -76,7 +76,7 @@ pub fn remove(context: &mut Context) -> Result<(), Failure> {
     context.printer.member_remove(id, &response)
 }
 
-pub fn update(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn update(context: &mut Context) -> Result<(), Failure> {
     let id = member_id(context)?;
     let given = peer_urls(context)?;
     let client = Client::open(context)?;

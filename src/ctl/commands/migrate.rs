@@ -10,27 +10,28 @@ use crate::offline::transformer;
 use crate::progress::Flow;
 use crate::{Context, Failure, code, emit, say_error};
 
-pub static FLAGS: &[Flag] = &[
+pub(crate) static FLAGS: &[Flag] = &[
     flag("data-dir", Kind::Text, "", "the data directory of the stopped member"),
     flag("wal-dir", Kind::Text, "", "the directory of its log (within the data directory by default)"),
     flag("no-ttl", Kind::Bool, "false", "leave out keys with a TTL"),
     flag("cluster-state", Kind::Text, "", "the state that all members must have; without it, the command prints it"),
     flag("transformer", Kind::Text, "", "a program that makes the keys of the v3 API"),
 ];
-pub static LONG: &str = "Keys keep their names and values. A key with a TTL stays until it is deleted.
+pub(crate) static LONG: &str = "Keys keep their names and values. A key with a TTL stays until it is deleted.
 In a cluster, stop everything that writes, then all members, and migrate each one with the same --cluster-state.
 The command can be repeated after more changes in the v2 API.
 ";
-pub static VERSION_FLAGS: &[Flag] = &[
+pub(crate) static VERSION_FLAGS: &[Flag] = &[
     flag("data-dir", Kind::Text, "", "the data directory of the stopped member"),
     flag("target-version", Kind::Text, "", "the version of etcd to prepare for: 3.5, 3.6 or 3.7"),
     flag("force", Kind::Bool, "false", "accept other versions, too"),
 ];
-pub static VERSION_LONG: &str = "A data directory of lockstepd is the same for all versions, and so are its snapshots.
+pub(crate) static VERSION_LONG: &str =
+    "A data directory of lockstepd is the same for all versions, and so are its snapshots.
 So the command only checks the directory.
 ";
 
-pub fn run(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn run(context: &mut Context) -> Result<(), Failure> {
     let flags = &context.flags;
     let given = |name: &str| Some(flags.bytes(name)).filter(|path| !path.is_empty()).map(path_of);
     let Some(data_dir) = given("data-dir") else {
@@ -77,7 +78,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
 /// The highest minor version of etcd 3 that etcdutl knows.
 const NEWEST_MINOR: u64 = 7;
 
-pub fn to_version(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn to_version(context: &mut Context) -> Result<(), Failure> {
     let flags = &context.flags;
     let missing: Vec<String> = ["data-dir", "target-version"]
         .into_iter()

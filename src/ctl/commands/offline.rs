@@ -11,24 +11,24 @@ use crate::offline::inspect::is_in_use;
 use crate::offline::maintain;
 use crate::{Context, Failure, code, emit, say_error};
 
-pub static HASHKV_FLAGS: &[Flag] = &[
+pub(crate) static HASHKV_FLAGS: &[Flag] = &[
     flag("rev", Kind::Int, "0", "maximum revision to hash (default: latest revision)"),
     flag("data-dir", Kind::Text, "", "hash the data directory of a stopped member, instead of a file"),
     ANY_DIGEST,
 ];
-pub static HASHKV_LONG: &str = "The file is a snapshot, the database of a stopped etcd, or a store of lockstepd.
+pub(crate) static HASHKV_LONG: &str = "The file is a snapshot, the database of a stopped etcd, or a store of lockstepd.
 With --write-out=simple it is a line of comma-separated items: hash, hash revision, compact revision.
 ";
-pub static VERIFY_FLAGS: &[Flag] = &[
+pub(crate) static VERIFY_FLAGS: &[Flag] = &[
     flag("data-dir", Kind::Text, "", "the data directory of a stopped member"),
     flag("wal-dir", Kind::Text, "", "the directory of its log (within the data directory by default)"),
 ];
-pub static VERIFY_LONG: &str = "Reads every page of the store and every record of the log; changes nothing.
+pub(crate) static VERIFY_LONG: &str = "Reads every page of the store and every record of the log; changes nothing.
 ";
 
 /// With `--timeout`, which only `etcdutl` has, waits until no server uses the files, or until the timeout (0: no
 /// limit). Afterwards, or without `--timeout`, the command refuses files that a server uses.
-pub fn wait_for(flags: &Flags, path: &Path) -> Result<(), Failure> {
+pub(crate) fn wait_for(flags: &Flags, path: &Path) -> Result<(), Failure> {
     if !flags.changed("timeout") {
         return Ok(());
     }
@@ -40,7 +40,7 @@ pub fn wait_for(flags: &Flags, path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-pub fn hashkv(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn hashkv(context: &mut Context) -> Result<(), Failure> {
     context.printer.choose(&context.flags.text("write-out"), false)?;
     let flags = &context.flags;
     let revision = flags.int("rev");
@@ -99,7 +99,7 @@ pub fn compaction(revision: i64) -> String {
 }
 
 /// Runs `defrag --data-dir`.
-pub fn defrag(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Failure> {
+pub(crate) fn defrag(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), Failure> {
     let shown = data_dir.display();
     match maintain::defrag(data_dir, wal_dir) {
         Ok((before, after)) => {

@@ -37,17 +37,18 @@ const DIR_FLAG: Flag = flag("dir", Of::Text, DIR, "folder for the files");
 const CA: Flag = flag("ca", Of::Text, "", "certificate of the CA (default: ca.pem or ca.crt in the same folder)");
 const CA_KEY: Flag = flag("ca-key", Of::Text, "", "private key of the CA (default: next to its certificate)");
 
-pub static CA_FLAGS: &[Flag] = &[
+pub(crate) static CA_FLAGS: &[Flag] = &[
     DIR_FLAG,
     flag("name", Of::Text, "", "name of the CA (default: \"lockstep CA\" and the date)"),
     flag("years", Of::Int, "10", "how long it is valid"),
     flag("force", Of::Bool, "false", "replace an existing CA, whose certificates nobody accepts afterwards"),
 ];
-pub static CA_LONG: &str = "Makes ca.pem, which all members and clients get, and ca-key.pem, which issues certificates.
+pub(crate) static CA_LONG: &str =
+    "Makes ca.pem, which all members and clients get, and ca-key.pem, which issues certificates.
 Keep the key away from the members. A CA made by cfssl, openssl or kubeadm can be used instead: name it with --ca.
 ";
 
-pub static ISSUE_FLAGS: &[Flag] = &[
+pub(crate) static ISSUE_FLAGS: &[Flag] = &[
     DIR_FLAG,
     CA,
     CA_KEY,
@@ -57,7 +58,7 @@ pub static ISSUE_FLAGS: &[Flag] = &[
     flag("years", Of::Int, "1", "how long it is valid"),
     flag("force", Of::Bool, "false", "replace existing files"),
 ];
-pub static ISSUE_LONG: &str =
+pub(crate) static ISSUE_LONG: &str =
     "server: for the client port of a member; peer: for its peer port; client: for lockstepctl,
 etcdctl and applications. --hosts has every name and address by which others reach the member. A client needs none.
 
@@ -65,14 +66,14 @@ For each member, make a folder with everything that its machine needs:
 $ lockstepctl pki issue server peer --ca pki/ca.pem --dir m1 --hosts m1.example.com,10.0.0.1
 ";
 
-pub static RENEW_FLAGS: &[Flag] = &[
+pub(crate) static RENEW_FLAGS: &[Flag] = &[
     CA,
     CA_KEY,
     flag("key-file", Of::Text, "", "private key of the certificate (default: next to it)"),
     flag("keep-key", Of::Bool, "false", "do not make a new private key"),
     flag("years", Of::Int, "0", "how long it is valid (0: as long as before)"),
 ];
-pub static RENEW_LONG: &str =
+pub(crate) static RENEW_LONG: &str =
     "Replaces each certificate by one with the same names and purposes, new dates and a new key.
 A running lockstepd notices this and uses the new files at once.
 
@@ -80,8 +81,8 @@ A CA keeps its key, so the certificates that it has issued stay valid. But copy 
 clients: those that still have the old one refuse these certificates after its end date.
 ";
 
-pub static REVOKE_FLAGS: &[Flag] = &[DIR_FLAG, CA, CA_KEY];
-pub static REVOKE_LONG: &str =
+pub(crate) static REVOKE_FLAGS: &[Flag] = &[DIR_FLAG, CA, CA_KEY];
+pub(crate) static REVOKE_LONG: &str =
     "Adds certificates to the file ca.crl next to the CA, which members read. A certificate whose
 file is lost can be named by its serial number, such as 0x1f. Without 0x, the number can be hexadecimal, as `pki show`
 and openssl print it, or decimal, as cfssl prints it. If it can be both, the certificates next to the CA decide. If they
@@ -91,13 +92,13 @@ Without arguments, makes an empty list if there is none. Members need the file w
 changes.
 ";
 
-pub static SHOW_LONG: &str =
+pub(crate) static SHOW_LONG: &str =
     "Shows certificates of any origin, and lists of revoked certificates. For a folder, shows \
                               all certificates in it.
 ";
 
-pub static CHECK_FLAGS: &[Flag] = pki_member::FLAGS;
-pub static CHECK_LONG: &str = "Without flags, checks the certificates in files or folders: dates, keys and CA.
+pub(crate) static CHECK_FLAGS: &[Flag] = pki_member::FLAGS;
+pub(crate) static CHECK_LONG: &str = "Without flags, checks the certificates in files or folders: dates, keys and CA.
 
 With flags of lockstepd or its --config-file, checks whether its certificates fit this configuration. A whole command
 line can follow --:
@@ -111,7 +112,7 @@ With --endpoints, connects to these servers, with --cacert, --cert and --key.
 Prints a line for each finding.
 ";
 
-pub fn ca(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn ca(context: &mut Context) -> Result<(), Failure> {
     let flags = &context.flags;
     if !flags.args.is_empty() {
         return Err(Failure::new(code::BAD_ARGS, "pki ca takes no arguments: use --dir and --name"));
@@ -126,7 +127,7 @@ pub fn ca(context: &mut Context) -> Result<(), Failure> {
     Ok(())
 }
 
-pub fn issue(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn issue(context: &mut Context) -> Result<(), Failure> {
     let flags = &context.flags;
     let refused = |text: &str| Failure::new(code::BAD_ARGS, text);
     let kinds = flags.args.iter().map(|name| Kind::parse(&String::from_utf8_lossy(name))).collect::<Option<Vec<_>>>();

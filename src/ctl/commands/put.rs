@@ -16,7 +16,7 @@ pub static FLAGS: &[Flag] = &[
     flag("ignore-lease", Kind::Bool, "false", "keep the key's lease"),
 ];
 
-pub static LONG: &str = "Stores a value under a key.
+pub(crate) static LONG: &str = "Stores a value under a key.
 
 A <value> that begins with '-' would be read as a flag; '--' ends the flags:
 

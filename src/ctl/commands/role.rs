@@ -20,9 +20,10 @@ pub static REVOKE_FLAGS: &[Flag] = &[
     flag("prefix", Kind::Bool, "false", "revoke a permission that was granted with --prefix"),
     flag("from-key", Kind::Bool, "false", "revoke a permission that was granted with --from-key"),
 ];
-pub static GRANT_LONG: &str = "The type is read, write or readwrite. To permit all keys: --prefix with the key \"\".
+pub(crate) static GRANT_LONG: &str =
+    "The type is read, write or readwrite. To permit all keys: --prefix with the key \"\".
 ";
-pub static REVOKE_LONG: &str = "The range has to be the one of the grant. role get shows it.
+pub(crate) static REVOKE_LONG: &str = "The range has to be the one of the grant. role get shows it.
 ";
 
 pub fn add(context: &mut Context) -> Result<(), Failure> {
@@ -49,7 +50,7 @@ pub fn list(context: &mut Context) -> Result<(), Failure> {
     context.printer.role_list(&response)
 }
 
-pub fn grant_permission(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn grant_permission(context: &mut Context) -> Result<(), Failure> {
     let [name, kind, key, more @ ..] = context.flags.args.as_slice() else {
         let text = "role grant command requires role name, permission type, and key [endkey] as its argument";
         return Err(Failure::new(code::BAD_ARGS, text));
@@ -66,7 +67,7 @@ pub fn grant_permission(context: &mut Context) -> Result<(), Failure> {
     context.printer.auth_change(response.header, said)
 }
 
-pub fn revoke_permission(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn revoke_permission(context: &mut Context) -> Result<(), Failure> {
     let [role, given, more @ ..] = context.flags.args.as_slice() else {
         let text = "role revoke-permission command requires role name and key [endkey] as its argument";
         return Err(Failure::new(code::BAD_ARGS, text));

@@ -30,12 +30,12 @@ use crate::output::Output;
 use crate::progress::Flow;
 use crate::{Context, Failure, code, emit, missing, say_error};
 
-pub static STATUS_LONG: &str = "With --write-out=simple it is a line of comma-separated items:
+pub(crate) static STATUS_LONG: &str = "With --write-out=simple it is a line of comma-separated items:
 hash, revision, total keys, total size.
 ";
-pub static SAVE_FLAGS: &[Flag] =
+pub(crate) static SAVE_FLAGS: &[Flag] =
     &[flag("skip-member-check", Kind::Bool, "false", "save even if the member is cut off or has a CORRUPT alarm")];
-pub static RESTORE_FLAGS: &[Flag] = &[
+pub(crate) static RESTORE_FLAGS: &[Flag] = &[
     DATA_DIR,
     WAL_DIR,
     INITIAL_CLUSTER,
@@ -147,7 +147,7 @@ async fn examine(client: &Client) -> Result<Freshness, String> {
 }
 
 /// Saves a snapshot of the client's only endpoint, without log lines.
-pub fn download(client: &Client, path: &Path) -> Result<(), String> {
+pub(crate) fn download(client: &Client, path: &Path) -> Result<(), String> {
     let output = Output::create(path)?;
     block_on(async {
         let stream = client.snapshot_until(client.deadline()).await?;
@@ -278,12 +278,12 @@ pub fn bump(flags: &Flags) -> Result<i64, Failure> {
 
 /// Shows the progress of a restore.
 #[derive(Default)]
-pub struct RestoreProgress {
+pub(crate) struct RestoreProgress {
     loading: Option<Flow>,
 }
 
 impl RestoreProgress {
-    pub fn report(&mut self, request: &Request, event: Event<'_>) {
+    pub(crate) fn report(&mut self, request: &Request, event: Event<'_>) {
         self.loading = match (event, self.loading.take()) {
             (Event::Loading { bytes, of }, loading) => {
                 let mut loading = loading.unwrap_or_else(|| Flow::new(of));
@@ -333,7 +333,7 @@ pub fn failed(error: impl std::fmt::Display) -> Failure {
     Failure::new(code::ERROR, error.to_string())
 }
 
-pub fn path_of(bytes: &[u8]) -> PathBuf {
+pub(crate) fn path_of(bytes: &[u8]) -> PathBuf {
     use std::os::unix::ffi::OsStrExt;
     std::ffi::OsStr::from_bytes(bytes).into()
 }
@@ -393,7 +393,7 @@ async fn take(output: &Output, mut stream: Streaming<SnapshotResponse>) -> Resul
 
 /// Verifies the digest of a snapshot while its chunks arrive.
 #[derive(Default)]
-pub struct Arriving {
+pub(crate) struct Arriving {
     pub bytes: u64,
     digest: Sha256,
     /// The last bytes that were received. When the download is complete, they are the digest.
@@ -401,7 +401,7 @@ pub struct Arriving {
 }
 
 impl Arriving {
-    pub fn add(&mut self, chunk: &[u8]) {
+    pub(crate) fn add(&mut self, chunk: &[u8]) {
         self.bytes += chunk.len() as u64;
         self.end.extend_from_slice(chunk);
         let before = self.end.len().saturating_sub(DIGEST_BYTES);
@@ -411,7 +411,7 @@ impl Arriving {
 
     /// Compares the digest of the received data with the digest that ends the snapshot. Returns the number of all
     /// bytes.
-    pub fn verify(self) -> Result<u64, String> {
+    pub(crate) fn verify(self) -> Result<u64, String> {
         if !snapshot::database_bytes(self.bytes).1 {
             return Err(format!("sha256 checksum not found [bytes: {}]", self.bytes));
         }

@@ -21,7 +21,8 @@ const REST_LIMIT_MS: i32 = 500;
 
 pub static FLAGS: &[Flag] = &[flag_short("interactive", 'i', Kind::Bool, "false", "prompt for each section")];
 
-pub static LONG: &str = "Reads the transaction from standard input: compares, the requests to carry out if all of them
+pub(crate) static LONG: &str =
+    "Reads the transaction from standard input: compares, the requests to carry out if all of them
 hold, and those to carry out otherwise. An empty line ends each of the three:
 
 $ txn <<END

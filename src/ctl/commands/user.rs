@@ -25,7 +25,7 @@ pub static ADD_FLAGS: &[Flag] = &[
 pub static GET_FLAGS: &[Flag] = &[flag("detail", Kind::Bool, "false", "show the permissions of the user's roles")];
 pub static PASSWD_FLAGS: &[Flag] = &[INTERACTIVE];
 
-pub static ADD_LONG: &str = "Asks for the password if the command line has none.
+pub(crate) static ADD_LONG: &str = "Asks for the password if the command line has none.
 Other users of this machine can see a password in the command line.
 ";
 
@@ -68,7 +68,7 @@ pub fn list(context: &mut Context) -> Result<(), Failure> {
     context.printer.user_list(&response)
 }
 
-pub fn passwd(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn passwd(context: &mut Context) -> Result<(), Failure> {
     let [name] = texts(context, "user passwd command requires user name as its argument")?;
     let password = read_password(&context.flags, &name)?;
     let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
@@ -76,14 +76,14 @@ pub fn passwd(context: &mut Context) -> Result<(), Failure> {
     context.printer.auth_change(response.header, "Password updated\n")
 }
 
-pub fn grant_role(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn grant_role(context: &mut Context) -> Result<(), Failure> {
     let [user, role] = texts(context, "user grant command requires user name and role name as its argument")?;
     let said = format!("Role {role} is granted to user {user}\n");
     let response = Client::open(context)?.user_grant_role(AuthUserGrantRoleRequest { user, role })?;
     context.printer.auth_change(response.header, said)
 }
 
-pub fn revoke_role(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn revoke_role(context: &mut Context) -> Result<(), Failure> {
     let [name, role] = texts(context, "user revoke-role requires user name and role name as its argument")?;
     let said = format!("Role {role} is revoked from user {name}\n");
     let response = Client::open(context)?.user_revoke_role(AuthUserRevokeRoleRequest { name, role })?;

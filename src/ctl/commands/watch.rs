@@ -24,7 +24,7 @@ pub static FLAGS: &[Flag] = &[
     flag("progress-notify", Kind::Bool, "false", "show the server's periodic progress notifications"),
 ];
 
-pub static LONG: &str = "Prints the events of a key, of the range [key, range_end) or of a prefix.
+pub(crate) static LONG: &str = "Prints the events of a key, of the range [key, range_end) or of a prefix.
 
 A command after '--' is run for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
 ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment:

@@ -133,7 +133,7 @@ impl Stopped {
     }
 
     /// Like [`Stopped::log`], but keeps the entries from an index on in memory.
-    pub fn log_from(&self, index: u64) -> Result<(Wal, Recovered), Error> {
+    pub(crate) fn log_from(&self, index: u64) -> Result<(Wal, Recovered), Error> {
         let options = wal::Options { sync: false, ..wal::Options::default() };
         Ok(Wal::open(self.wal_disk.clone(), &self.wal_dir, options, index)?)
     }
@@ -156,7 +156,7 @@ pub fn open_member(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(Looked, V
 }
 
 /// The member whose data directory this is. Its server may be running.
-pub fn member_of(data_dir: &Path, wal_dir: Option<&Path>) -> Result<wal::Metadata, Error> {
+pub(crate) fn member_of(data_dir: &Path, wal_dir: Option<&Path>) -> Result<wal::Metadata, Error> {
     let (root, dir) = wal_dir.map_or((data_dir, boot::WAL_DIR), |dir| (dir, ""));
     Ok(Wal::owner(&Untouched { real: real(root)?, root: root.to_owned() }, dir)?)
 }
@@ -180,7 +180,7 @@ impl Drop for Looked {
 }
 
 /// Whether the file begins with the magic number of a Lockstep store.
-pub fn is_store(path: &Path) -> bool {
+pub(crate) fn is_store(path: &Path) -> bool {
     let mut start = [0; 16];
     File::open(path).and_then(|file| file.read_exact_at(&mut start, 0)).is_ok() && mvcc::is_store(&start)
 }
@@ -214,7 +214,7 @@ pub(super) fn data_dir_of(store: &Path) -> Option<PathBuf> {
 }
 
 /// Whether a running server uses `path`, which is a data directory or a database file.
-pub fn is_in_use(path: &Path) -> bool {
+pub(crate) fn is_in_use(path: &Path) -> bool {
     let data_dir = if path.is_dir() { Some(path.to_owned()) } else { data_dir_of(path) };
     let locked = data_dir.map_or(path.to_owned(), |dir| dir.join(MEMBER).join("lock"));
     File::open(locked).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))

@@ -19,14 +19,14 @@ const CHUNK_BYTES: u64 = 4 << 20;
 
 /// A decoded entry of the log.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Line {
+pub(crate) struct Line {
     pub index: u64,
     pub term: u64,
     pub what: What,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum What {
+pub(crate) enum What {
     /// An entry without data. A new leader appends one at the start of its term.
     Empty,
     Request {
@@ -43,13 +43,13 @@ pub enum What {
 
 /// A decoded request, or a part of one, such as a comparison of a txn: its kind, and its fields by name.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Words {
+pub(crate) struct Words {
     pub kind: &'static str,
     pub fields: Vec<(&'static str, Value)>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Value {
+pub(crate) enum Value {
     Number(i64),
     Id(u64),
     Bytes(Bytes),
@@ -59,7 +59,7 @@ pub enum Value {
 
 /// Calls `head` with the log's metadata, then `line` with each entry from index `start` on, until `line` returns
 /// `false`.
-pub fn dump(
+pub(crate) fn dump(
     data_dir: &Path,
     wal_dir: Option<&Path>,
     start: u64,

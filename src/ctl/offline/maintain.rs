@@ -15,7 +15,7 @@ use super::file::{self, Snapshot, reason};
 use super::inspect::{self, Stopped, is_store, open_file};
 
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub(crate) enum Error {
     #[error("{0}")]
     Refused(String),
     #[error("{}", .0.advised())]
@@ -32,7 +32,7 @@ pub enum Error {
 
 /// Defragments the store, so that the file system gets unused disk space back. Returns the length of the store's
 /// file in bytes, before and after.
-pub fn defrag(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(u64, u64), Error> {
+pub(crate) fn defrag(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(u64, u64), Error> {
     // Defragmenting renames a new file to the store's path. If that path is a symbolic link, the rename would
     // replace the link, and the file that the link points to would keep its size.
     let store = data_dir.join(boot::STORE_PATH);
@@ -56,7 +56,7 @@ pub fn defrag(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(u64, u64), Err
 
 /// What [`verify`] has found in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verified {
+pub(crate) struct Verified {
     pub member_id: u64,
     pub cluster_id: u64,
     pub revision: i64,
@@ -71,7 +71,7 @@ pub struct Verified {
 }
 
 /// Verifies every page of the store and every record of the log, and that the log continues where the store ends.
-pub fn verify(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Verified, Error> {
+pub(crate) fn verify(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Verified, Error> {
     let stopped = Stopped::open(data_dir, wal_dir)?;
     let looked = stopped.store()?;
     let (_, log) = stopped.log()?;
@@ -92,14 +92,14 @@ pub fn verify(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Verified, Error
 }
 
 /// The KV hash of a data directory's store up to `revision`; 0 means up to the newest revision.
-pub fn hash_kv_of_dir(data_dir: &Path, revision: i64) -> Result<HashKv, Error> {
+pub(crate) fn hash_kv_of_dir(data_dir: &Path, revision: i64) -> Result<HashKv, Error> {
     let stopped = Stopped::open(data_dir, None)?;
     Ok(stopped.store()?.store.view().hash_kv(revision)?)
 }
 
 /// The KV hash of a file up to `revision`. The file is a snapshot, the database of a stopped etcd, or a Lockstep
 /// store.
-pub fn hash_kv_of_file(path: &Path, revision: i64) -> Result<HashKv, Error> {
+pub(crate) fn hash_kv_of_file(path: &Path, revision: i64) -> Result<HashKv, Error> {
     let snapshot = Snapshot::open(path, "stat")?;
     if is_store(path) {
         return Ok(open_file(path)?.store.view().hash_kv(revision)?);
@@ -117,7 +117,7 @@ pub fn hash_kv_of_file(path: &Path, revision: i64) -> Result<HashKv, Error> {
 }
 
 /// The result of `snapshot status` for a snapshot, the database of a stopped etcd, or a Lockstep store.
-pub fn status_of_file(path: &Path) -> Result<Status, Error> {
+pub(crate) fn status_of_file(path: &Path) -> Result<Status, Error> {
     let snapshot = Snapshot::open(path, "stat")?;
     if is_store(path) {
         let looked = open_file(path)?;

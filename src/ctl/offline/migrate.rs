@@ -33,7 +33,7 @@ use super::replay::{self, Replay};
 const DONE: &[u8] = b"lockstepV2Migrated";
 
 #[derive(Clone, Debug)]
-pub struct Request {
+pub(crate) struct Request {
     pub data_dir: PathBuf,
     pub wal_dir: Option<PathBuf>,
     /// Whether to leave out nodes with a TTL.
@@ -44,17 +44,17 @@ pub struct Request {
 
 /// A node of the v2 API, without the nodes below it.
 #[derive(Clone, Copy, Debug)]
-pub struct Item<'a> {
+pub(crate) struct Item<'a> {
     pub key: &'a [u8],
     pub node: &'a Node,
 }
 
 /// Converts the nodes of the v2 API, which arrive in the order of their paths, to keys of the v3 API.
-pub type Transform<'a> = &'a mut dyn FnMut(&[Item<'_>]) -> Result<Vec<KeyValue>, String>;
+pub(crate) type Transform<'a> = &'a mut dyn FnMut(&[Item<'_>]) -> Result<Vec<KeyValue>, String>;
 
 /// The result of a migration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Migrated {
+pub(crate) struct Migrated {
     /// The number of nodes of the v2 API that were considered.
     pub nodes: usize,
     /// The number of keys that were written.
@@ -69,7 +69,7 @@ pub struct Migrated {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub(crate) enum Error {
     #[error("{0}")]
     Refused(String),
     #[error("failed to transform keys: {0}")]
@@ -88,7 +88,7 @@ pub enum Error {
 
 /// Migrates the keys of a stopped member. `copying` receives the number of bytes that were copied to the new store, and
 /// the number that there are.
-pub fn migrate(
+pub(crate) fn migrate(
     request: &Request,
     transform: Transform<'_>,
     copying: &mut dyn FnMut(u64, u64),
@@ -156,13 +156,13 @@ fn check_state(state: &str, expected: Option<&str>, others: usize) -> Result<(),
 }
 
 /// Checks that a server could start with this data directory, and that none is running there.
-pub fn check(data_dir: &Path) -> Result<(), Error> {
+pub(crate) fn check(data_dir: &Path) -> Result<(), Error> {
     let stopped = Stopped::open(data_dir, None)?;
     Ok(stopped.check(&stopped.store()?.store, &stopped.log()?.1)?)
 }
 
 /// The default transformer, which is that of etcd. It leaves out directories.
-pub fn transform(items: &[Item<'_>]) -> Result<Vec<KeyValue>, String> {
+pub(crate) fn transform(items: &[Item<'_>]) -> Result<Vec<KeyValue>, String> {
     let key = |item: &Item<'_>| match &item.node.content {
         Content::Value(value) => Some(KeyValue {
             key: Bytes::copy_from_slice(item.key),

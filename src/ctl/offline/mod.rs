@@ -40,20 +40,21 @@
 
 mod alarms;
 pub(crate) mod archive;
-pub mod backups;
+pub(crate) mod backups;
 mod ending;
 pub mod export;
 pub mod inspect;
 pub(crate) mod interrupt;
-pub mod log_dump;
-pub mod maintain;
-pub mod migrate;
+pub(crate) mod log_dump;
+pub(crate) mod maintain;
+pub(crate) mod migrate;
 pub mod pki;
 pub mod restore;
 pub(crate) mod salvage;
-pub mod transformer;
+pub(crate) mod transformer;
 
 pub use file::Snapshot;
-pub use lockstep_host::datadir::{directory, etcd_dir, file, import, prepared, replay, swap};
+pub(crate) use lockstep_host::datadir::etcd_dir;
+pub use lockstep_host::datadir::{directory, file, import, prepared, replay, swap};
 pub(crate) use lockstep_host::datadir::{fence, leftovers};
 pub use restore::{Event, Request, restore};

@@ -66,7 +66,7 @@ pub(crate) struct Skipped {
 }
 
 impl Request {
-    pub fn snap_dir(&self) -> PathBuf {
+    pub(crate) fn snap_dir(&self) -> PathBuf {
         self.data_dir.join(MEMBER).join("snap")
     }
 
@@ -76,7 +76,7 @@ impl Request {
     }
 
     /// The directory of the new log.
-    pub fn wal_path(&self) -> PathBuf {
+    pub(crate) fn wal_path(&self) -> PathBuf {
         self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join(MEMBER).join("wal"))
     }
 }
@@ -354,7 +354,7 @@ fn load(
 /// Revision and hashes of a restored store. They are equal for all members that were restored from the same file
 /// into the same new cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoreHashes {
+pub(crate) struct StoreHashes {
     pub revision: i64,
     /// Hash of the key history, as `endpoint hashkv` prints it.
     pub hash: u32,
@@ -363,7 +363,7 @@ pub struct StoreHashes {
 }
 
 /// Reads the revision and the hashes of a restored store, and changes nothing in its data directory.
-pub fn sums(data_dir: &Path) -> Result<StoreHashes, String> {
+pub(crate) fn sums(data_dir: &Path) -> Result<StoreHashes, String> {
     let disk = real_disk(data_dir).map_err(|error| error.to_string())?;
     let (store, backend) =
         Store::open(disk, boot::STORE_PATH, mvcc::Options::default()).map_err(|error| error.to_string())?;

@@ -21,7 +21,7 @@ use super::file::reason;
 use super::migrate::Item;
 
 /// Converts nodes with the program.
-pub fn run(program: &Path, items: &[Item<'_>]) -> Result<Vec<KeyValue>, String> {
+pub(crate) fn run(program: &Path, items: &[Item<'_>]) -> Result<Vec<KeyValue>, String> {
     let shown = program.display();
     let started = Command::new(program).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
     let mut child = started.map_err(|error| format!("{shown}: {}", reason(&error)))?;

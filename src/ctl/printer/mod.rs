@@ -20,7 +20,7 @@ use lockstep_proto::etcdserverpb::{
     MoveLeaderResponse, PutResponse, RangeResponse, ResponseHeader, StatusResponse, TxnResponse,
 };
 
-pub use self::table::columns;
+pub(crate) use self::table::columns;
 use crate::{Failure, code, emit, emit_live, say_error_bytes};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub enum Format {
 
 /// The result of the health check of one endpoint.
 #[derive(Debug)]
-pub struct Health {
+pub(crate) struct Health {
     pub endpoint: String,
     pub healthy: bool,
     /// How long the check took, as Go prints a duration.
@@ -142,7 +142,7 @@ impl Printer {
         })
     }
 
-    pub fn lease_keep_alive(&self, response: &LeaseKeepAliveResponse) -> Result<(), Failure> {
+    pub(crate) fn lease_keep_alive(&self, response: &LeaseKeepAliveResponse) -> Result<(), Failure> {
         self.show(match self.format {
             Format::Simple => simple::lease_keep_alive(response),
             Format::Fields => fields::lease_keep_alive(self.hex, response).into(),
@@ -152,7 +152,7 @@ impl Printer {
         })
     }
 
-    pub fn lease_time_to_live(&self, response: &LeaseTimeToLiveResponse, keys: bool) -> Result<(), Failure> {
+    pub(crate) fn lease_time_to_live(&self, response: &LeaseTimeToLiveResponse, keys: bool) -> Result<(), Failure> {
         self.show(match self.format {
             Format::Simple => simple::lease_time_to_live(response, keys),
             Format::Fields => fields::lease_time_to_live(self.hex, response).into(),
@@ -172,7 +172,7 @@ impl Printer {
         })
     }
 
-    pub fn member_list(&self, response: &MemberListResponse) -> Result<(), Failure> {
+    pub(crate) fn member_list(&self, response: &MemberListResponse) -> Result<(), Failure> {
         self.show(match self.format {
             Format::Simple => simple::rows(&member_rows(response)),
             Format::Fields => fields::member_list(self.hex, response).into(),
@@ -182,7 +182,7 @@ impl Printer {
         })
     }
 
-    pub fn member_add(&self, response: &MemberAddResponse) -> Result<(), Failure> {
+    pub(crate) fn member_add(&self, response: &MemberAddResponse) -> Result<(), Failure> {
         let member = response.member.clone().unwrap_or_default();
         let done = if member.is_learner { "added as learner to" } else { "added to" };
         let json = |response: &MemberAddResponse| {
@@ -191,42 +191,46 @@ impl Printer {
         self.change(response, || simple::member(member.id, done, &response.header), json)
     }
 
-    pub fn member_remove(&self, id: u64, response: &MemberRemoveResponse) -> Result<(), Failure> {
+    pub(crate) fn member_remove(&self, id: u64, response: &MemberRemoveResponse) -> Result<(), Failure> {
         let json =
             |response: &MemberRemoveResponse| json::membership(self.hex, &response.header, &None, &response.members);
         self.change(response, || simple::member(id, "removed from", &response.header), json)
     }
 
-    pub fn member_update(&self, id: u64, response: &MemberUpdateResponse) -> Result<(), Failure> {
+    pub(crate) fn member_update(&self, id: u64, response: &MemberUpdateResponse) -> Result<(), Failure> {
         let json =
             |response: &MemberUpdateResponse| json::membership(self.hex, &response.header, &None, &response.members);
         self.change(response, || simple::member(id, "updated in", &response.header), json)
     }
 
-    pub fn member_promote(&self, id: u64, response: &MemberPromoteResponse) -> Result<(), Failure> {
+    pub(crate) fn member_promote(&self, id: u64, response: &MemberPromoteResponse) -> Result<(), Failure> {
         let json =
             |response: &MemberPromoteResponse| json::membership(self.hex, &response.header, &None, &response.members);
         self.change(response, || simple::member(id, "promoted in", &response.header), json)
     }
 
-    pub fn move_leader(&self, leader: u64, target: u64, response: &MoveLeaderResponse) -> Result<(), Failure> {
+    pub(crate) fn move_leader(&self, leader: u64, target: u64, response: &MoveLeaderResponse) -> Result<(), Failure> {
         let moved = || format!("Leadership transferred from {leader:x} to {target:x}\n");
         self.change(response, moved, |response| json::header(&response.header))
     }
 
-    pub fn downgrade(&self, done: &str, response: &DowngradeResponse) -> Result<(), Failure> {
+    pub(crate) fn downgrade(&self, done: &str, response: &DowngradeResponse) -> Result<(), Failure> {
         let sentence = || format!("Downgrade {done} success, cluster version {}\n", response.version);
         self.change(response, sentence, json::downgrade)
     }
 
-    pub fn auth_status(&self, response: &AuthStatusResponse) -> Result<(), Failure> {
+    pub(crate) fn auth_status(&self, response: &AuthStatusResponse) -> Result<(), Failure> {
         let (enabled, revision) = (response.enabled, response.auth_revision);
         let sentence = || format!("Authentication Status: {enabled}\nAuthRevision: {revision}\n");
         self.change(response, sentence, json::auth_status)
     }
 
     /// Prints the response to a change of users or roles, which has only a header. The simple format prints `sentence`.
-    pub fn auth_change(&self, header: Option<ResponseHeader>, sentence: impl Into<Vec<u8>>) -> Result<(), Failure> {
+    pub(crate) fn auth_change(
+        &self,
+        header: Option<ResponseHeader>,
+        sentence: impl Into<Vec<u8>>,
+    ) -> Result<(), Failure> {
         self.show(match self.format {
             Format::Simple => sentence.into(),
             Format::Fields => fields::header(self.hex, &header).into(),
@@ -237,7 +241,7 @@ impl Printer {
         })
     }
 
-    pub fn revoked_permission(
+    pub(crate) fn revoked_permission(
         &self,
         header: Option<ResponseHeader>,
         role: &str,
@@ -247,7 +251,7 @@ impl Printer {
         self.auth_change(header, simple::revoked_permission(role, key, range_end))
     }
 
-    pub fn role_get(&self, name: &str, response: &AuthRoleGetResponse) -> Result<(), Failure> {
+    pub(crate) fn role_get(&self, name: &str, response: &AuthRoleGetResponse) -> Result<(), Failure> {
         self.show(match self.format {
             Format::Simple => simple::role_get(name, response),
             Format::Fields => fields::role_get(self.hex, response).into(),
@@ -257,7 +261,7 @@ impl Printer {
         })
     }
 
-    pub fn role_list(&self, response: &AuthRoleListResponse) -> Result<(), Failure> {
+    pub(crate) fn role_list(&self, response: &AuthRoleListResponse) -> Result<(), Failure> {
         self.show(match self.format {
             Format::Simple => simple::names(&response.roles).into(),
             Format::Fields => fields::role_list(self.hex, response).into(),
@@ -267,18 +271,18 @@ impl Printer {
         })
     }
 
-    pub fn user_get(&self, name: &str, response: &AuthUserGetResponse) -> Result<(), Failure> {
+    pub(crate) fn user_get(&self, name: &str, response: &AuthUserGetResponse) -> Result<(), Failure> {
         let roles = || response.roles.iter().map(|role| format!(" {role}")).collect::<String>();
         let sentence = || format!("User: {name}\nRoles:{}\n", roles());
         self.change(response, sentence, |response| json::names(&response.header, "roles", &response.roles))
     }
 
-    pub fn user_list(&self, response: &AuthUserListResponse) -> Result<(), Failure> {
+    pub(crate) fn user_list(&self, response: &AuthUserListResponse) -> Result<(), Failure> {
         let json = |response: &AuthUserListResponse| json::names(&response.header, "users", &response.users);
         self.change(response, || simple::names(&response.users), json)
     }
 
-    pub fn alarm(&self, response: &AlarmResponse) -> Result<(), Failure> {
+    pub(crate) fn alarm(&self, response: &AlarmResponse) -> Result<(), Failure> {
         self.show(match self.format {
             Format::Simple => simple::alarms(response),
             Format::Fields => fields::alarm(self.hex, response).into(),
@@ -288,7 +292,7 @@ impl Printer {
         })
     }
 
-    pub fn endpoint_health(&self, list: &[Health]) -> Result<(), Failure> {
+    pub(crate) fn endpoint_health(&self, list: &[Health]) -> Result<(), Failure> {
         self.show(match self.format {
             Format::Simple => {
                 let (well, ill) = simple::health(list);
@@ -302,7 +306,7 @@ impl Printer {
         })
     }
 
-    pub fn endpoint_status(&self, list: &[(String, StatusResponse)]) -> Result<(), Failure> {
+    pub(crate) fn endpoint_status(&self, list: &[(String, StatusResponse)]) -> Result<(), Failure> {
         self.show(match self.format {
             Format::Simple => simple::rows(&status_rows(list)),
             Format::Fields => fields::status(self.hex, list).into(),
@@ -312,7 +316,7 @@ impl Printer {
         })
     }
 
-    pub fn endpoint_hashkv(&self, list: &[(String, HashKvResponse)]) -> Result<(), Failure> {
+    pub(crate) fn endpoint_hashkv(&self, list: &[(String, HashKvResponse)]) -> Result<(), Failure> {
         self.show(match self.format {
             Format::Simple => simple::rows(&hashkv_rows(list)),
             Format::Fields => fields::hashkv(self.hex, list).into(),
@@ -322,7 +326,7 @@ impl Printer {
         })
     }
 
-    pub fn snapshot_status(&self, status: &Status) -> Result<(), Failure> {
+    pub(crate) fn snapshot_status(&self, status: &Status) -> Result<(), Failure> {
         let row = vec![
             format!("{:x}", status.hash),
             status.revision.to_string(),
@@ -340,7 +344,7 @@ impl Printer {
     }
 
     /// Prints the result of `hashkv` for a file.
-    pub fn hash_kv_of_file(&self, hash: &HashKv) -> Result<(), Failure> {
+    pub(crate) fn hash_kv_of_file(&self, hash: &HashKv) -> Result<(), Failure> {
         let row = [hash.hash.to_string(), hash.hash_revision.to_string(), hash.compact_revision.to_string()];
         self.show(match self.format {
             Format::Simple => simple::rows(&vec![row.to_vec()]),
@@ -352,7 +356,7 @@ impl Printer {
     }
 
     /// Prints the output of a command that etcdctl does not have. `json` has the same data as `rows`.
-    pub fn listing(&self, head: &[&str], rows: Rows, json: &serde_json::Value) -> Result<(), Failure> {
+    pub(crate) fn listing(&self, head: &[&str], rows: Rows, json: &serde_json::Value) -> Result<(), Failure> {
         self.show(match self.format {
             Format::Simple => simple::rows(&rows),
             Format::Fields => return unsupported("fields"),
@@ -413,7 +417,7 @@ const STATUS_HEAD: [&str; 16] = [
     "downgrade enabled",
 ];
 
-pub type Rows = Vec<Vec<String>>;
+pub(crate) type Rows = Vec<Vec<String>>;
 
 fn member_rows(response: &MemberListResponse) -> Rows {
     let row = |member: &lockstep_proto::etcdserverpb::Member| {

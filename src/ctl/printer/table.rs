@@ -51,7 +51,7 @@ fn lines(cell: &str) -> Vec<String> {
 }
 
 /// The number of columns that a text takes in a terminal.
-pub fn columns(text: &str) -> usize {
+pub(crate) fn columns(text: &str) -> usize {
     text.chars().map(|c| if is_wide(c) { 2 } else { 1 }).sum()
 }
 

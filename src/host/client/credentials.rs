@@ -11,7 +11,7 @@ use super::watch::require_leader;
 
 /// The metadata header of the token.
 const TOKEN_HEADER: &str = "token";
-pub const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
+pub(crate) const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 
 /// A user with a password, and the token as soon as there is one. Clones share the token.
 #[derive(Clone, Debug, Default)]
@@ -37,7 +37,7 @@ impl Identity {
     }
 
     /// The user and password to log in with; `None` if there is no user, or if there is a token already.
-    pub fn user(&self) -> Option<(String, String)> {
+    pub(crate) fn user(&self) -> Option<(String, String)> {
         if self.token.value.lock().is_some() { None } else { self.user.clone() }
     }
 

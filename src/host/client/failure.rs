@@ -34,7 +34,7 @@ impl Failure {
     }
 
     /// An error that is printed as a log line.
-    pub fn logged(line: String) -> Failure {
+    pub(crate) fn logged(line: String) -> Failure {
         Failure { code: code::ERROR, message: None, logged: Some(line) }
     }
 }

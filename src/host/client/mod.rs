@@ -192,11 +192,6 @@ impl Client {
         Ok(answer.await?.alarms)
     }
 
-    /// Whether the member reports a damaged store. A member that refuses to tell counts as sound.
-    pub async fn is_damaged(&self, deadline: Instant) -> bool {
-        own_faults(self, deadline).await.iter().any(|text| text.ends_with("store is damaged"))
-    }
-
     /// The `…_until` calls give up at `deadline`. They are asynchronous, for commands that wait for several things
     /// at once; other commands use the blocking calls of [`blocking`]. The errors are the texts to print.
     pub async fn range_until(&self, deadline: Instant, request: RangeRequest) -> Result<RangeResponse, String> {
@@ -207,7 +202,7 @@ impl Client {
         self.call(deadline, Retry::No, request, async |channel, request| kv(channel).put(request).await).await
     }
 
-    pub async fn txn_until(&self, deadline: Instant, request: TxnRequest) -> Result<TxnResponse, String> {
+    pub(crate) async fn txn_until(&self, deadline: Instant, request: TxnRequest) -> Result<TxnResponse, String> {
         self.call(deadline, Retry::No, request, async |channel, request| kv(channel).txn(request).await).await
     }
 
@@ -240,18 +235,8 @@ impl Client {
         self.at(endpoint).call(deadline, Retry::No, DefragmentRequest {}, send).await
     }
 
-    /// The `…_retrying` calls are for programs that have to outlast an outage of their cluster. They retry
-    /// without a time limit until there is a response, or an error that a retry would not change.
-    pub async fn range_retrying(&self, request: RangeRequest) -> Result<RangeResponse, String> {
-        self.retry_until_answered(request, async |channel, request| kv(channel).range(request).await).await
-    }
-
     pub async fn put_retrying(&self, request: PutRequest) -> Result<PutResponse, String> {
         self.retry_until_answered(request, async |channel, request| kv(channel).put(request).await).await
-    }
-
-    pub async fn txn_retrying(&self, request: TxnRequest) -> Result<TxnResponse, String> {
-        self.retry_until_answered(request, async |channel, request| kv(channel).txn(request).await).await
     }
 
     /// Starts the download of a snapshot.

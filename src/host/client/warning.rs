@@ -24,7 +24,7 @@ pub struct Connected {
 
 /// The warning about a failed attempt. `target` is the client's first endpoint; `object` is the address of the
 /// client in memory.
-pub fn warning(
+pub(crate) fn warning(
     log: Log,
     object: usize,
     target: &str,
@@ -53,7 +53,7 @@ pub fn warning(
 }
 
 /// Formats a status like Go's gRPC.
-pub fn rpc_error(status: &Status) -> String {
+pub(crate) fn rpc_error(status: &Status) -> String {
     let code = match status.code() {
         Code::Ok => "OK",
         Code::Cancelled => "Canceled",

@@ -263,6 +263,6 @@ impl Stream {
 
 /// Sets a header that makes a member refuse the request at once if it knows no leader, instead of letting the client
 /// wait.
-pub fn require_leader<T>(request: &mut Request<T>) {
+pub(crate) fn require_leader<T>(request: &mut Request<T>) {
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
 }

@@ -25,7 +25,7 @@ pub struct Names {
 
 pub const OWN: Names =
     Names { user: "user", password: "password", token: Some("auth-jwt-token"), prompt: "Password: " };
-pub const DESTINATION: Names =
+pub(crate) const DESTINATION: Names =
     Names { user: "dest-user", password: "dest-password", token: None, prompt: "Destination Password: " };
 
 impl Identity {
@@ -81,11 +81,6 @@ pub fn read_line() -> Result<Option<String>, String> {
 /// The password in a line. A blank line is most likely an unset variable of a script. The error has etcdctl's text.
 pub fn not_empty(line: Option<String>) -> Result<String, String> {
     line.filter(|line| !line.trim().is_empty()).ok_or_else(|| "empty password".to_owned())
-}
-
-/// Reads the first word of a line.
-pub fn read_word() -> Result<String, String> {
-    Ok(read_line()?.unwrap_or_default().split_whitespace().next().unwrap_or_default().to_owned())
 }
 
 /// The settings of the terminal before its echo was disabled.

@@ -23,7 +23,7 @@ pub const OWN: Names = Names {
     insecure_transport: "insecure-transport",
     skip_verify: Some("insecure-skip-tls-verify"),
 };
-pub const DESTINATION: Names = Names {
+pub(crate) const DESTINATION: Names = Names {
     cert: "dest-cert",
     key: "dest-key",
     trusted_ca: "dest-cacert",

@@ -229,7 +229,7 @@ fn has_unused_member(data_dir: &Path) -> bool {
 }
 
 /// Removes a `member` that has nothing but the lock. Fails while a server holds that lock.
-pub fn remove_unused_member(data_dir: &Path) -> Result<(), Error> {
+pub(crate) fn remove_unused_member(data_dir: &Path) -> Result<(), Error> {
     if !has_unused_member(data_dir) {
         return Ok(());
     }

@@ -172,7 +172,7 @@ impl EtcdDir {
 
     /// Continues from a prepared store of the same cluster instead of the database. The error says why the log does not
     /// allow that; the database is then used as before.
-    pub fn continue_from(&mut self, prepared: &Origin) -> Result<(), String> {
+    pub(crate) fn continue_from(&mut self, prepared: &Origin) -> Result<(), String> {
         let Origin { index, term, rows, revision, .. } = *prepared;
         let (first, committed) = (self.log.first_index(), self.committed.0);
         if index > committed {
@@ -203,11 +203,11 @@ impl EtcdDir {
         self.log.metadata()
     }
 
-    pub fn hard_state(&self) -> HardState {
+    pub(crate) fn hard_state(&self) -> HardState {
         *self.log.hard_state()
     }
 
-    pub fn is_backup(&self) -> bool {
+    pub(crate) fn is_backup(&self) -> bool {
         self.database.is_backup
     }
 

@@ -171,7 +171,7 @@ pub fn check(data_dir: &Path) -> Result<(), directory::Error> {
 }
 
 /// A preparation that an import has found.
-pub struct Prepared {
+pub(crate) struct Prepared {
     dir: PathBuf,
     /// `None`: the preparation was interrupted.
     origin: Option<Origin>,
@@ -180,7 +180,7 @@ pub struct Prepared {
 
 impl Prepared {
     /// Finds the preparation in a data directory, and locks it.
-    pub fn find(data_dir: &Path) -> Result<Option<Prepared>, Error> {
+    pub(crate) fn find(data_dir: &Path) -> Result<Option<Prepared>, Error> {
         let dir = data_dir.join(PREPARED_DIR);
         if !dir.is_dir() {
             return Ok(None);
@@ -196,16 +196,16 @@ impl Prepared {
         Ok(Some(Prepared { dir, origin, _lock: lock }))
     }
 
-    pub fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    pub fn origin(&self) -> Option<&Origin> {
+    pub(crate) fn origin(&self) -> Option<&Origin> {
         self.origin.as_ref()
     }
 
     /// Gives the store another path, and removes the rest of the preparation.
-    pub fn take(self, to: &Path) -> Result<(), Error> {
+    pub(crate) fn take(self, to: &Path) -> Result<(), Error> {
         let about = self.dir.join(ABOUT);
         fs::remove_file(&about).map_err(|source| Error::Io { doing: "removing", path: about, source })?;
         let renamed = fs::rename(self.dir.join(STORE), to);
@@ -213,7 +213,7 @@ impl Prepared {
         self.remove()
     }
 
-    pub fn remove(self) -> Result<(), Error> {
+    pub(crate) fn remove(self) -> Result<(), Error> {
         fs::remove_dir_all(&self.dir).map_err(|source| Error::Io { doing: "removing", path: self.dir, source })
     }
 }

@@ -40,7 +40,7 @@ impl Replay {
     }
 
     /// Opens a store that this program has written, and makes the changes of `change` to it first.
-    pub fn open_changed<E: From<Error>>(
+    pub(crate) fn open_changed<E: From<Error>>(
         disk: Arc<dyn Disk>,
         path: &str,
         change: impl FnOnce(&mut Store) -> Result<(), E>,

@@ -121,7 +121,7 @@ impl Place {
     }
 
     /// Fails if the log's directory is missing.
-    pub fn check_log(&self) -> Result<(), Error> {
+    pub(crate) fn check_log(&self) -> Result<(), Error> {
         if self.wal().is_dir() {
             return Ok(());
         }

@@ -172,7 +172,7 @@ pub fn escape_path(path: &[u8]) -> String {
 }
 
 /// Escapes a name or a value of a form or a query. A space becomes `+`.
-pub fn escape_query(text: &[u8]) -> String {
+pub(crate) fn escape_query(text: &[u8]) -> String {
     escape(text, b"-_.~").replace("%20", "+")
 }
 

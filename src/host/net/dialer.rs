@@ -151,7 +151,7 @@ impl Dialer {
     }
 
     /// Opens a connection through an HTTP proxy. `authorization` is for the proxy.
-    pub async fn dial_through(
+    pub(crate) async fn dial_through(
         &self,
         proxy: &Address,
         authorization: Option<&str>,

@@ -247,7 +247,7 @@ impl MsgAppV2Decoder {
 }
 
 /// Encodes one message in the `message` framing.
-pub fn encode_framed(message: &Message, out: &mut BytesMut) {
+pub(crate) fn encode_framed(message: &Message, out: &mut BytesMut) {
     put_framed(message, out);
 }
 

@@ -63,10 +63,6 @@ impl Url {
         &self.text
     }
 
-    pub fn scheme(&self) -> Scheme {
-        self.scheme
-    }
-
     pub fn is_tls(&self) -> bool {
         matches!(self.scheme, Scheme::Https | Scheme::Unixs)
     }

@@ -150,7 +150,7 @@ impl Insisting {
 
 /// Makes a change to the file at `path`. If the disk is full, the change is retried until there is space, but only
 /// on a thread that is inside [`DiskSpace::insist`]. On other threads it fails.
-pub fn retried<T>(path: &Path, change: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+pub(crate) fn retried<T>(path: &Path, change: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     retried_at(|| path.to_owned(), change)
 }
 

@@ -11,7 +11,7 @@ const HOST_NAME_BYTES_MAX: usize = 1_025;
 
 /// Asks the operating system, which looks into `/etc/hosts` and asks DNS. This can take seconds. `None`: the address
 /// has no name.
-pub fn host_name_of(address: IpAddr) -> Option<String> {
+pub(crate) fn host_name_of(address: IpAddr) -> Option<String> {
     let socket = SocketAddrAny::from(SocketAddr::new(address, 0));
     let mut name = [0u8; HOST_NAME_BYTES_MAX];
     // SAFETY: both pointers are valid for the length that follows them, and no service name is asked for.

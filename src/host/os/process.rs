@@ -35,7 +35,7 @@ pub fn arguments() -> &'static [OsString] {
 }
 
 /// The value of a flag, with an `x` for each byte of a secret.
-pub fn masked(flag: &[u8], value: &[u8]) -> Vec<u8> {
+pub(crate) fn masked(flag: &[u8], value: &[u8]) -> Vec<u8> {
     let after = |byte, from: usize| Some(from + value[from..].iter().position(|it| *it == byte)? + 1);
     let in_url = || {
         let login = value.windows(3).position(|it| it == b"://")? + 3;

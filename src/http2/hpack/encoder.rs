@@ -57,7 +57,7 @@ impl Encoder {
         self.fields(headers, out);
     }
 
-    pub fn trailers(&mut self, trailers: &HeaderMap, out: &mut BytesMut) {
+    pub(crate) fn trailers(&mut self, trailers: &HeaderMap, out: &mut BytesMut) {
         self.begin(out);
         self.fields(trailers, out);
     }

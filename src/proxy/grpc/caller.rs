@@ -49,12 +49,12 @@ impl Caller {
 
     /// The token of the client's user. Two logins of the same user have different rights, because the proxy does not
     /// know that they are the same.
-    pub fn rights(&self) -> Rights {
+    pub(crate) fn rights(&self) -> Rights {
         Rights(self.metadata.get("token").or(self.metadata.get("authorization")).cloned())
     }
 
     /// Whether the call must fail if there is no leader.
-    pub fn needs_leader(&self) -> bool {
+    pub(crate) fn needs_leader(&self) -> bool {
         self.metadata.get("hasleader").is_some_and(|value| value == "true")
     }
 
@@ -65,7 +65,7 @@ impl Caller {
 
 impl Rights {
     /// Whether there is no token, so that the call works only while authentication is disabled.
-    pub fn are_anonymous(&self) -> bool {
+    pub(crate) fn are_anonymous(&self) -> bool {
         self.0.is_none()
     }
 }

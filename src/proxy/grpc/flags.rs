@@ -5,7 +5,7 @@ use lockstep_host::net::tls::Settings;
 use lockstep_host::pflag::{Flag, Flags, Kind, flag};
 
 #[rustfmt::skip]
-pub const FLAGS: &[Flag] = &[
+pub(crate) const FLAGS: &[Flag] = &[
     flag("listen-addr", Text, "127.0.0.1:23790", "listen address"),
     flag("discovery-srv", Text, "", "domain name to query for SRV records describing cluster endpoints"),
     flag("discovery-srv-name", Text, "", "service name to query when using DNS discovery"),
@@ -77,7 +77,7 @@ pub fn check(flags: &Flags) -> Result<(), String> {
 }
 
 /// The settings of the port for clients.
-pub fn listener(flags: &Flags) -> Settings {
+pub(crate) fn listener(flags: &Flags) -> Settings {
     Settings {
         cert_file: flags.text("cert-file"),
         key_file: flags.text("key-file"),
@@ -91,6 +91,6 @@ pub fn listener(flags: &Flags) -> Settings {
 }
 
 /// A duration that a flag has set. As in Go, a negative one counts as zero.
-pub fn duration(flags: &Flags, name: &str) -> std::time::Duration {
+pub(crate) fn duration(flags: &Flags, name: &str) -> std::time::Duration {
     std::time::Duration::from_nanos(u64::try_from(flags.duration(name)).unwrap_or(0))
 }

@@ -40,7 +40,7 @@ impl Namespace {
     }
 
     /// The client's key for this key in the cluster. `None`: it is in another namespace.
-    pub fn strip<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
+    pub(crate) fn strip<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         key.strip_prefix(&*self.0)
     }
 
@@ -102,19 +102,19 @@ impl Namespace {
         }
     }
 
-    pub fn range_response(&self, response: &mut RangeResponse) {
+    pub(crate) fn range_response(&self, response: &mut RangeResponse) {
         response.kvs.iter_mut().for_each(|kv| self.key_value(kv));
     }
 
-    pub fn put_response(&self, response: &mut PutResponse) {
+    pub(crate) fn put_response(&self, response: &mut PutResponse) {
         response.prev_kv.iter_mut().for_each(|kv| self.key_value(kv));
     }
 
-    pub fn delete_response(&self, response: &mut DeleteRangeResponse) {
+    pub(crate) fn delete_response(&self, response: &mut DeleteRangeResponse) {
         response.prev_kvs.iter_mut().for_each(|kv| self.key_value(kv));
     }
 
-    pub fn txn_response(&self, response: &mut TxnResponse) {
+    pub(crate) fn txn_response(&self, response: &mut TxnResponse) {
         for op in &mut response.responses {
             match &mut op.response {
                 Some(Response::ResponseRange(range)) => self.range_response(range),
@@ -126,7 +126,7 @@ impl Namespace {
         }
     }
 
-    pub fn key_value(&self, kv: &mut KeyValue) {
+    pub(crate) fn key_value(&self, kv: &mut KeyValue) {
         if self.strip(&kv.key).is_some() {
             kv.key = kv.key.slice(self.0.len()..);
         }

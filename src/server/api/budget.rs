@@ -69,7 +69,7 @@ impl Budget {
     }
 
     /// Acquires memory for a chunk of a long range; `None` if the pool is exhausted.
-    pub fn buffered(&self, bytes: usize) -> Option<Permit> {
+    pub(crate) fn buffered(&self, bytes: usize) -> Option<Permit> {
         Some(Permit(Some(self.buffered.try_take(bytes as u64)?.into()), None))
     }
 
@@ -112,12 +112,12 @@ impl Permit {
 
     /// Releases everything except the memory for this number of selected rows, of which only the revisions are
     /// remembered.
-    pub fn shrink_to_rows(&mut self, rows: usize) {
+    pub(crate) fn shrink_to_rows(&mut self, rows: usize) {
         self.shrink_to(rows as u64 * REVISION_BYTES);
     }
 
     /// Releases everything except the memory for `bytes` bytes.
-    pub fn shrink_to(&mut self, bytes: u64) {
+    pub(crate) fn shrink_to(&mut self, bytes: u64) {
         if let Some(permit) = &mut self.0 {
             permit.shrink_to(bytes);
         }

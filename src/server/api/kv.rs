@@ -30,7 +30,7 @@ use crate::pool::blocking::run_in_turn;
 use crate::telemetry::metrics::requests;
 use crate::telemetry::traces::{Span, requests as spans};
 
-pub struct Kv {
+pub(crate) struct Kv {
     pub node: Arc<Node>,
     pub max_txn_ops: usize,
     /// Bounds the memory of long answers.
@@ -100,7 +100,7 @@ impl kv_server::Kv for Kv {
 
 /// The calls, whatever the layers that they have passed.
 impl Kv {
-    pub async fn answer_range(
+    pub(crate) async fn answer_range(
         &self,
         source: &(impl Source + Sync),
         request: pb::RangeRequest,
@@ -120,7 +120,11 @@ impl Kv {
         answer.map_err(|why| revealed(&self.node, &asked.caller, why))
     }
 
-    pub async fn answer_put(&self, source: &(impl Source + Sync), put: pb::PutRequest) -> Answer<pb::PutResponse> {
+    pub(crate) async fn answer_put(
+        &self,
+        source: &(impl Source + Sync),
+        put: pb::PutRequest,
+    ) -> Answer<pb::PutResponse> {
         let caller = self.node.admit(source).await?;
         let mut asked = Asked::new(&self.node, caller, "/etcdserverpb.KV/Put", source, Some(Command::Put(&put)));
         asked.paced(&self.node).await?;
@@ -139,7 +143,7 @@ impl Kv {
         }
     }
 
-    pub async fn answer_delete_range(
+    pub(crate) async fn answer_delete_range(
         &self,
         source: &(impl Source + Sync),
         delete_range: pb::DeleteRangeRequest,
@@ -168,7 +172,11 @@ impl Kv {
         }
     }
 
-    pub async fn answer_txn(&self, source: &(impl Source + Sync), request: pb::TxnRequest) -> Answer<pb::TxnResponse> {
+    pub(crate) async fn answer_txn(
+        &self,
+        source: &(impl Source + Sync),
+        request: pb::TxnRequest,
+    ) -> Answer<pb::TxnResponse> {
         let caller = self.node.admit(source).await?;
         let mut asked = Asked::new(&self.node, caller, "/etcdserverpb.KV/Txn", source, Some(Command::Txn(&request)));
         asked.paced(&self.node).await?;
@@ -190,7 +198,7 @@ impl Kv {
         }
     }
 
-    pub async fn answer_compact(
+    pub(crate) async fn answer_compact(
         &self,
         source: &(impl Source + Sync),
         request: pb::CompactionRequest,
@@ -304,7 +312,7 @@ impl Kv {
     }
 
     /// The view for a read of `area` that the v2 API sends. Its clients have no users of the v3 API.
-    pub async fn permitted_view(&self, area: &pb::RangeRequest) -> Result<(Reader, Arc<View>), Status> {
+    pub(crate) async fn permitted_view(&self, area: &pb::RangeRequest) -> Result<(Reader, Arc<View>), Status> {
         let (method, command) = ("/etcdserverpb.KV/Range", Command::Range(area));
         let mut asked = Asked::new(&self.node, Caller::Client, method, &Request::new(()), Some(command));
         asked.paced(&self.node).await?;

@@ -67,7 +67,7 @@ impl maintenance_server::Maintenance for Maintenance {
         // The text that Go prints for an `AlarmMember`.
         errors.extend(raised.iter().map(|a| format!("memberID:{} alarm:{}", a.member_id, a.alarm().as_str_name())));
         if self.node.upkeep.has_lost_files() {
-            // Released tools look for the end of this text.
+            // `lockstepctl` looks for the end of this text.
             errors.push("lockstep: files were deleted or replaced, so this member's store is damaged".to_owned());
         }
         if self.node.space.disk().is_lacking() {

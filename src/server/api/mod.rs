@@ -49,7 +49,7 @@ use lockstep_proto::v3electionpb::election_server::ElectionServer;
 use lockstep_proto::v3lockpb::lock_server::LockServer;
 use tonic::{Code, Status};
 
-pub use self::budget::Permit;
+pub(crate) use self::budget::Permit;
 use crate::cluster::reconfigure::Reconfigure;
 use crate::connection::direct::Direct;
 use crate::node::Node;
@@ -61,17 +61,17 @@ use crate::telemetry::{Telemetry, traces};
 pub(super) const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 
 /// The largest message that the services accept.
-pub fn max_message_bytes(node: &Node) -> usize {
+pub(crate) fn max_message_bytes(node: &Node) -> usize {
     node.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES)
 }
 
 /// The error for a request that would exceed a limit on concurrent work.
-pub fn too_many_requests() -> Status {
+pub(crate) fn too_many_requests() -> Status {
     status(EtcdError::TooManyRequests)
 }
 
 /// The services for the client listeners.
-pub struct Services {
+pub(crate) struct Services {
     pub router: Router,
     /// For the calls that skip the router.
     pub direct: Option<Direct>,
@@ -79,7 +79,7 @@ pub struct Services {
     pub(crate) kv: Arc<kv::Kv>,
 }
 
-pub fn services(node: Arc<Node>, reconfigure: Arc<Reconfigure>, max_txn_ops: usize) -> Services {
+pub(crate) fn services(node: Arc<Node>, reconfigure: Arc<Reconfigure>, max_txn_ops: usize) -> Services {
     let max_request = max_message_bytes(&node);
     macro_rules! serve {
         ($server:ident, $service:expr) => {
@@ -154,7 +154,7 @@ fn size_refusals_as_grpc_go(mut response: Response) -> Response {
 /// replaces that error with grpc-go's, which clients of etcd expect. It returns all other statuses unchanged.
 /// Services that receive a stream of requests call this function themselves, because the errors of such a stream
 /// are not in the response's headers.
-pub fn as_grpc_go(status: Status) -> Status {
+pub(crate) fn as_grpc_go(status: Status) -> Status {
     let refused = status
         .message()
         .strip_prefix("Error, decoded message length too large: found ")

@@ -27,7 +27,7 @@ const FIRST_CHUNK_KEYS: usize = 10;
 const LONGEST_CHUNK: usize = 16;
 
 /// The stream of answers. One chunk at a time is read, on the blocking pool.
-pub struct RangeStream {
+pub(crate) struct RangeStream {
     /// The read of the next chunk; `None` after the last chunk.
     next: Option<BlockingJob<Step>>,
 }

@@ -27,7 +27,7 @@ use crate::pool::blocking::{Share, run_in_turn};
 use crate::pool::turns::Turns;
 
 #[derive(Clone)]
-pub struct Reader {
+pub(crate) struct Reader {
     pub(super) node: Arc<Node>,
     pub(super) budget: Arc<Budget>,
     /// See [`Account::buffered`].

@@ -36,13 +36,13 @@ use crate::node::watching::{Taken, Watching};
 
 /// A response before it is encoded.
 #[derive(Clone, Debug)]
-pub struct Frame {
+pub(crate) struct Frame {
     pub(super) header: ResponseHeader,
     pub(super) response: watch::Response,
 }
 
 impl Frame {
-    pub fn into_message(self) -> WatchResponse {
+    pub(crate) fn into_message(self) -> WatchResponse {
         self.response.to_message(self.header)
     }
 }
@@ -54,7 +54,7 @@ const BUFFER_BYTES: usize = 512;
 
 /// One client's watch stream: takes requests and yields responses. As in etcd, the stream stays open after the
 /// client has sent its last request. It ends only after an error, or when it is dropped.
-pub struct WatchStream<S> {
+pub(crate) struct WatchStream<S> {
     node: Arc<Node>,
     watching: Arc<Watching>,
     id: StreamId,
@@ -125,7 +125,7 @@ impl Drop for WatchMemory {
 
 impl<S> WatchStream<S> {
     /// If `wants_leader` is set, the stream ends with an error once there has been no leader for too long.
-    pub fn open(
+    pub(crate) fn open(
         node: Arc<Node>,
         caller: Caller,
         proof: Proof,
@@ -151,7 +151,7 @@ impl<S> WatchStream<S> {
     }
 
     /// Charges the memory of the watches to a client's connection.
-    pub fn charged_to(mut self, account: Option<Account>) -> WatchStream<S> {
+    pub(crate) fn charged_to(mut self, account: Option<Account>) -> WatchStream<S> {
         self.watches = WatchMemory::new(account);
         self
     }
@@ -271,7 +271,7 @@ impl<S> Drop for WatchStream<S> {
 
 /// The gRPC service. It is written by hand because generated services cannot use a [`WatchBody`].
 #[derive(Clone)]
-pub struct WatchServer {
+pub(crate) struct WatchServer {
     pub node: Arc<Node>,
     pub max_request: usize,
 }

@@ -43,14 +43,14 @@ impl Caller {
     }
 
     /// The header of a log entry that this caller proposes.
-    pub fn request_header(&self, id: u64) -> RequestHeader {
+    pub(crate) fn request_header(&self, id: u64) -> RequestHeader {
         let Identity { user, revision } = self.identity();
         RequestHeader { id, username: user.to_owned(), auth_revision: revision }
     }
 }
 
 /// Where a request comes from.
-pub trait Source {
+pub(crate) trait Source {
     fn headers(&self) -> &HeaderMap;
 
     /// The account of the client's connection. `None` for a request that does not come from a client.

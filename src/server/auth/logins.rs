@@ -34,7 +34,7 @@ pub struct Logins {
 }
 
 /// A password that a client has sent.
-pub struct Attempt<'a> {
+pub(crate) struct Attempt<'a> {
     pub address: IpAddr,
     pub user: &'a str,
     /// The hash of the user's password.
@@ -44,14 +44,14 @@ pub struct Attempt<'a> {
 
 impl Logins {
     /// Fails if this address has sent too many wrong passwords.
-    pub fn admit(&self, address: IpAddr, user: &str) -> Result<(), EtcdError> {
+    pub(crate) fn admit(&self, address: IpAddr, user: &str) -> Result<(), EtcdError> {
         let is_allowed = self.limits.lock().allow(Instant::now().into_std(), address, user);
         if is_allowed { Ok(()) } else { Err(EtcdError::TooManyFailedLogins) }
     }
 
     /// Fails unless the password is correct. A wrong one that its address has sent before is no new guess, and does not
     /// count again. So a client with an old password locks out nobody.
-    pub async fn check(self: &Arc<Logins>, attempt: Attempt<'_>) -> Result<(), EtcdError> {
+    pub(crate) async fn check(self: &Arc<Logins>, attempt: Attempt<'_>) -> Result<(), EtcdError> {
         let Attempt { address, user, hash, password } = attempt;
         self.admit(address, user)?;
         // Scripts give the users of certificates an empty password.

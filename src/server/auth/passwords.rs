@@ -9,8 +9,8 @@ use bcrypt::{BcryptError, Version};
 use lockstep_core::base64;
 
 /// The values that `--bcrypt-cost` can have.
-pub const COSTS: RangeInclusive<u32> = 4..=31;
-pub const DEFAULT_COST: u32 = 10;
+pub(crate) const COSTS: RangeInclusive<u32> = 4..=31;
+pub(crate) const DEFAULT_COST: u32 = 10;
 
 /// bcrypt ignores everything behind this length. So longer passwords are refused, as in etcd.
 const MAX_BYTES: usize = 72;

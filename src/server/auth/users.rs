@@ -35,7 +35,7 @@ pub struct Users {
 }
 
 /// How a client has said who it is. Kept by streams, which have several requests.
-pub enum Proof {
+pub(crate) enum Proof {
     /// Not at all, or another service has said it in process.
     Nothing,
     Token(Box<str>),
@@ -55,7 +55,7 @@ impl Users {
         self.auth.read().clone()
     }
 
-    pub fn set_auth(&self, auth: Arc<Auth>) {
+    pub(crate) fn set_auth(&self, auth: Arc<Auth>) {
         log_limits::enable_if(auth.is_enabled());
         self.revision.store(revision_of(&auth), Ordering::Relaxed);
         *self.auth.write() = auth;
@@ -73,7 +73,7 @@ impl Users {
 }
 
 impl Proof {
-    pub fn of(source: &impl Source) -> Proof {
+    pub(crate) fn of(source: &impl Source) -> Proof {
         match (token(source.headers()), name_in_certificate(source)) {
             (Some(token), _) => Proof::Token(token.into()),
             (None, Some(name)) => Proof::Certificate(name.clone()),
@@ -83,7 +83,7 @@ impl Proof {
 
     /// The caller of a stream or a waiting request. While authentication is disabled, callers have no names. The name
     /// in a certificate is kept nevertheless, in case authentication is enabled before the call ends.
-    pub fn name(&self, caller: Caller) -> Caller {
+    pub(crate) fn name(&self, caller: Caller) -> Caller {
         match self {
             Proof::Certificate(name) => certified(name),
             Proof::Token(_) | Proof::Nothing => caller,

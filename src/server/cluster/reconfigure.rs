@@ -43,7 +43,7 @@ fn counted(metrics: &Metrics, promoted: Members) -> Members {
 }
 
 /// Executes membership changes and leadership transfers.
-pub struct Reconfigure {
+pub(crate) struct Reconfigure {
     pub node: Arc<Node>,
     pub transport: peer::Transport,
     /// `--strict-reconfig-check`.
@@ -55,12 +55,12 @@ pub struct Reconfigure {
 
 impl Reconfigure {
     /// A new member with these peer URLs.
-    pub fn newcomer(&self, peer_urls: Vec<String>, is_learner: bool) -> Member {
+    pub(crate) fn newcomer(&self, peer_urls: Vec<String>, is_learner: bool) -> Member {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         reconfigure::newcomer(&self.node.membership(), peer_urls, is_learner, now.as_secs())
     }
 
-    pub async fn add(&self, member: Member) -> Members {
+    pub(crate) async fn add(&self, member: Member) -> Members {
         self.add_as(member, false).await
     }
 
@@ -71,18 +71,18 @@ impl Reconfigure {
         self.change_as(Change::Add { member, max_learners }, is_replica).await
     }
 
-    pub async fn remove(&self, id: u64) -> Members {
+    pub(crate) async fn remove(&self, id: u64) -> Members {
         self.change(Change::Remove { id }).await
     }
 
-    pub async fn update(&self, id: u64, peer_urls: Vec<String>) -> Members {
+    pub(crate) async fn update(&self, id: u64, peer_urls: Vec<String>) -> Members {
         self.change(Change::Update { id, peer_urls }).await
     }
 
     /// Promotes a learner for a client that may do so, and has sent `token`. Only the leader knows whether the learner
     /// has caught up, so other members ask the leader. Fails with [`EtcdError::NotLeader`] if the leader is an etcd
     /// that needs a token, and there is none.
-    pub async fn promote(&self, id: u64, token: Option<&HeaderValue>) -> Members {
+    pub(crate) async fn promote(&self, id: u64, token: Option<&HeaderValue>) -> Members {
         let deadline = Instant::now() + self.node.request_timeout;
         loop {
             match self.promote_as_leader(id).await {
@@ -132,7 +132,7 @@ impl Reconfigure {
     }
 
     /// Checks that a request for a promotion at the peer port has a token of `root`, if authentication is enabled.
-    pub async fn admit_peer(&self, token: Option<&[u8]>) -> Result<(), EtcdError> {
+    pub(crate) async fn admit_peer(&self, token: Option<&[u8]>) -> Result<(), EtcdError> {
         let token = token.and_then(|token| HeaderValue::from_bytes(token).ok());
         let headers = HeaderMap::from_iter(token.map(|token| (header::AUTHORIZATION, token)));
         let caller = self.node.identify(&ClientAt(&headers, None, "/members/promote")).await?;
@@ -142,12 +142,12 @@ impl Reconfigure {
     }
 
     /// Promotes a learner, or fails if this member does not lead.
-    pub async fn promote_as_leader(&self, id: u64) -> Members {
+    pub(crate) async fn promote_as_leader(&self, id: u64) -> Members {
         counted(&self.node.telemetry.metrics, self.try_promote(id).await)
     }
 
     /// Whether the progress of a member allows its promotion. `None` if this member does not lead.
-    pub async fn is_promotable(&self, id: u64) -> Option<bool> {
+    pub(crate) async fn is_promotable(&self, id: u64) -> Option<bool> {
         let started = Instant::now();
         loop {
             let waited_ticks = started.elapsed().div_duration_f64(self.tick) as u64;
@@ -166,7 +166,7 @@ impl Reconfigure {
     }
 
     /// Transfers leadership to another member, and returns when that member leads.
-    pub async fn move_leader(&self, to: u64) -> Result<(), EtcdError> {
+    pub(crate) async fn move_leader(&self, to: u64) -> Result<(), EtcdError> {
         let local = self.node.member_id;
         self.check(|checks| checks.transfer(to))?;
         let (from, hex_to) = (format!("{local:x}"), format!("{to:x}"));
@@ -194,7 +194,7 @@ impl Reconfigure {
     }
 
     /// `--auto-promote-learners`: on the leader, promotes learners that have caught up.
-    pub async fn promote_learners(&self) {
+    pub(crate) async fn promote_learners(&self) {
         let mut stopping = self.node.watch_stopping();
         loop {
             tokio::select! {

@@ -14,7 +14,7 @@ use crate::peer::{RemoteCluster, RemoteMember};
 /// Fills in defaults like etcd's `UpdateDefaultClusterFromName`. If `--name` is set and `--initial-cluster` is not,
 /// the initial cluster consists of this member under that name. If the member listens on `0.0.0.0`, advertised URLs
 /// that still have their default get the host's address instead of `localhost`.
-pub fn fill_defaults(config: &mut Config) -> Option<Note> {
+pub(crate) fn fill_defaults(config: &mut Config) -> Option<Note> {
     let mut used = None;
     let wants = |advertised: &[Url], default: &str, listened: &[Url]| {
         matches!(advertised, [one] if one.as_str() == default)
@@ -44,13 +44,13 @@ pub fn fill_defaults(config: &mut Config) -> Option<Note> {
 }
 
 /// See [`Config::bootstrap`].
-pub fn bootstrap(config: &Config) -> Result<Bootstrap, String> {
+pub(crate) fn bootstrap(config: &Config) -> Result<Bootstrap, String> {
     let members = initial(config)?;
     initial_cluster::build(&config.name, &config.initial_advertise_peer_urls, members, &config.initial_cluster_token)
 }
 
 /// See [`Config::peers_to_ask`].
-pub fn peers_to_ask(config: &Config) -> Result<Vec<String>, String> {
+pub(crate) fn peers_to_ask(config: &Config) -> Result<Vec<String>, String> {
     let members = initial(config)?;
     initial_cluster::check_duplicates(&members)?;
     let others = members.iter().filter(|(name, _)| **name != config.name).flat_map(|(_, urls)| urls);

@@ -20,24 +20,24 @@ pub fn find(name: &str) -> Option<FlagDef> {
 }
 
 /// The names that a flag had while it was experimental.
-pub fn former_names(name: &str) -> impl Iterator<Item = &'static str> {
+pub(crate) fn former_names(name: &str) -> impl Iterator<Item = &'static str> {
     EXPERIMENTAL.iter().filter(move |(_, target)| *target == name).map(|(former, _)| *former)
 }
 
 /// The present name of a flag, found by the name that it had while it was experimental.
-pub fn present_name(name: &str) -> Option<&'static str> {
+pub(crate) fn present_name(name: &str) -> Option<&'static str> {
     EXPERIMENTAL.iter().find(|(former, _)| *former == name).map(|(_, now)| *now)
 }
 
 /// etcd's deprecation warning for a flag that etcd still accepts. The warning is logged whatever the flag's value
 /// is.
-pub fn deprecation(name: &str) -> Option<&'static str> {
+pub(crate) fn deprecation(name: &str) -> Option<&'static str> {
     DEPRECATED.iter().find(|(flag, _)| *flag == name).map(|(_, warning)| *warning)
 }
 
 /// Whether etcd 3.7 has removed the flag, and the flag does not work in this server. Its environment variable is
 /// then reported as unrecognized.
-pub fn is_forgotten(def: &FlagDef) -> bool {
+pub(crate) fn is_forgotten(def: &FlagDef) -> bool {
     is_removed(def.name) && def.status != Works
 }
 

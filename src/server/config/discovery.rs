@@ -97,13 +97,13 @@ fn has_service(flags: &FlagSet) -> bool {
     !flags.text("discovery-endpoints").is_empty()
 }
 
-pub fn has_url(flags: &FlagSet) -> bool {
+pub(crate) fn has_url(flags: &FlagSet) -> bool {
     !flags.text("discovery").is_empty()
 }
 
 /// etcd 3.7 has no proxy for the v2 API, and refuses this flag before it checks all others. It does so only outside of
 /// a configuration file, because its own example has `proxy`.
-pub fn check_fallback(flags: &FlagSet) -> Result<(), String> {
+pub(crate) fn check_fallback(flags: &FlagSet) -> Result<(), String> {
     let has_use = has_url(flags) || flags.text("proxy") != "off";
     if flags.text("discovery-fallback") == "proxy" && flags.place("discovery-fallback").is_none() && !has_use {
         return Err("v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"".to_owned());
@@ -112,7 +112,7 @@ pub fn check_fallback(flags: &FlagSet) -> Result<(), String> {
 }
 
 /// Checks that there is at most one source for the initial members, and that it is complete.
-pub fn check(flags: &FlagSet) -> Result<(), String> {
+pub(crate) fn check(flags: &FlagSet) -> Result<(), String> {
     let members = flags.text("initial-cluster");
     // As in etcd, a configuration file may spell out the default.
     let is_default = members == DEFAULT_INITIAL_CLUSTER && flags.place("initial-cluster").is_some();

@@ -71,7 +71,7 @@ pub fn read(path: &str, notes: &mut Vec<Note>) -> Result<FlagSet, String> {
 
 /// Adds the line and the key to an error about a file that the configuration file `path` names, such as a missing
 /// certificate. Other errors stay as they are.
-pub fn locate(path: &str, error: String) -> String {
+pub(crate) fn locate(path: &str, error: String) -> String {
     // The member opens these files only after the configuration is complete, and does not know where their names come
     // from. So the configuration file is read again.
     let flags = read(path, &mut Vec::new()).unwrap_or_default();

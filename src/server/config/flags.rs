@@ -213,15 +213,10 @@ impl FlagSet {
         }
     }
 
-    pub fn merge_env(&mut self, env: &[(String, String)]) -> Result<Vec<Note>, Stop> {
-        let mut notes = Vec::new();
-        self.read_env(env, &mut notes).map(|()| notes)
-    }
-
     /// Adds the values of `ETCD_*` variables. If a flag is on the command line and its variable is set too, that is
     /// an error, even if the variable is empty. Every other empty variable counts as unset. `notes` is filled even
     /// if this returns an error.
-    pub fn read_env(&mut self, env: &[(String, String)], notes: &mut Vec<Note>) -> Result<(), Stop> {
+    pub(crate) fn read_env(&mut self, env: &[(String, String)], notes: &mut Vec<Note>) -> Result<(), Stop> {
         let mut used = BTreeMap::new();
         let mut refused = None;
         for def in defs::by_name() {
@@ -294,7 +289,7 @@ impl FlagSet {
     }
 
     /// Sets a flag to a value of the configuration file, which has passed its check.
-    pub fn set_in_file(&mut self, name: &'static str, value: String, place: Place) {
+    pub(crate) fn set_in_file(&mut self, name: &'static str, value: String, place: Place) {
         self.entries.remove(name);
         self.set(name, value, Source::File(place));
     }
@@ -351,7 +346,7 @@ impl FlagSet {
         notes
     }
 
-    pub fn unset(&mut self, name: &str) {
+    pub(crate) fn unset(&mut self, name: &str) {
         self.values.remove(name);
     }
 
@@ -365,7 +360,7 @@ impl FlagSet {
 
     /// Where the configuration file sets a flag to the name of a file that `text` mentions. If there are several such
     /// flags, the file that is mentioned first counts.
-    pub fn place_of_file_in(&self, text: &str) -> Option<&Place> {
+    pub(crate) fn place_of_file_in(&self, text: &str) -> Option<&Place> {
         let is_part = |c: char| c.is_alphanumeric() || "/._-".contains(c);
         let mention = |file: &str| {
             let mut found = text.match_indices(file).map(|(start, _)| start);
@@ -379,7 +374,7 @@ impl FlagSet {
     /// Finds the key of the configuration file that causes an error of a check. The checks themselves do not know
     /// keys and lines. `persists` tells whether a set of flags leads to the same error. This function unsets each flag
     /// that makes no difference to the error, and returns the first place of the flags that remain.
-    pub fn culprit(mut self, persists: impl Fn(&FlagSet) -> bool) -> Option<Place> {
+    pub(crate) fn culprit(mut self, persists: impl Fn(&FlagSet) -> bool) -> Option<Place> {
         loop {
             let names: Vec<&'static str> = self.values.keys().copied().collect();
             for name in &names {
@@ -397,7 +392,7 @@ impl FlagSet {
 
     /// Refuses flags that etcd has removed. Returns notes about flags that are deprecated, renamed or without
     /// effect.
-    pub fn check_supported(&self) -> Result<Vec<Note>, Stop> {
+    pub(crate) fn check_supported(&self) -> Result<Vec<Note>, Stop> {
         let mut notes = Vec::new();
         for (name, (value, source)) in &self.values {
             let Some(def) = defs::find(name) else { continue };
@@ -425,7 +420,7 @@ impl FlagSet {
         Ok(notes)
     }
 
-    pub fn is_set(&self, name: &str) -> bool {
+    pub(crate) fn is_set(&self, name: &str) -> bool {
         self.values.contains_key(name)
     }
 
@@ -457,13 +452,13 @@ impl FlagSet {
     }
 
     /// The value of a duration flag in milliseconds. A negative duration counts as 0.
-    pub fn duration_ms(&self, name: &str) -> u64 {
+    pub(crate) fn duration_ms(&self, name: &str) -> u64 {
         let ns = parse_duration(self.text(name)).unwrap_or_default();
         u64::try_from(ns / 1_000_000).unwrap_or(0)
     }
 
     /// The value of a duration flag. A negative duration counts as 0.
-    pub fn duration(&self, name: &str) -> Duration {
+    pub(crate) fn duration(&self, name: &str) -> Duration {
         let ns = parse_duration(self.text(name)).unwrap_or_default();
         Duration::from_nanos(u64::try_from(ns).unwrap_or(0))
     }

@@ -14,7 +14,7 @@ use crate::telemetry::metrics::Metrics;
 pub struct Gates(BTreeMap<&'static str, bool>);
 
 /// One row of [`GATES`].
-pub struct Gate {
+pub(crate) struct Gate {
     pub name: &'static str,
     pub stage: Stage,
     pub default: bool,
@@ -22,14 +22,14 @@ pub struct Gate {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub(crate) enum Stage {
     Alpha,
     Beta,
 }
 
 /// The effect of a gate in this server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Here {
+pub(crate) enum Here {
     /// The gate enables and disables the same feature as in etcd.
     Switched,
     /// The feature is always on, whatever the gate's value.
@@ -48,7 +48,7 @@ const ALL_ALPHA: &str = "AllAlpha";
 const ALL_BETA: &str = "AllBeta";
 
 /// Sorted by name.
-pub const GATES: &[Gate] = &[
+pub(crate) const GATES: &[Gate] = &[
     gate(ALL_ALPHA, Alpha, false, Switched),
     gate(ALL_BETA, Beta, false, Switched),
     gate("CompactHashCheck", Alpha, false, Switched),
@@ -103,14 +103,14 @@ impl Gates {
     }
 
     /// Whether the gate's feature is active in this server.
-    pub fn is_done(&self, gate: &Gate) -> bool {
+    pub(crate) fn is_done(&self, gate: &Gate) -> bool {
         gate.here == Always || self.is_on(gate.name)
     }
 }
 
 impl Stage {
     /// The name of the stage as etcd writes it.
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Alpha => "ALPHA",
             Beta => "BETA",

@@ -28,7 +28,7 @@ pub(crate) fn example(program: &str) -> String {
 }
 
 /// The usage text, which is printed to stderr.
-pub fn usage(program: &str) -> String {
+pub(crate) fn usage(program: &str) -> String {
     let mut out = String::from("Usage:\n");
     for (form, what) in [
         ("[flags]", "Start a member."),

@@ -27,14 +27,15 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use flags::{FlagSet, Note, Stop};
+pub(crate) use flags::FlagSet;
+pub use flags::{Note, Stop};
 pub use gates::Gates;
 use lockstep_core::member::driver::{BATCH_WAIT_MS, SMALL_BATCH_WAIT_MS};
 use lockstep_core::member::fair::work::Limits as TxnLimits;
 use lockstep_core::mvcc::Size;
 use lockstep_core::wal::MAX_DATA_BYTES;
 use lockstep_host::golang::parse_duration;
-pub use lockstep_host::net::initial_cluster::{Bootstrap, BootstrapMember};
+pub use lockstep_host::net::initial_cluster::Bootstrap;
 use lockstep_host::net::url;
 pub use lockstep_host::net::url::{Scheme, Url};
 use lockstep_host::text::is_called;
@@ -54,7 +55,7 @@ const DEFAULT_NAME: &str = "default";
 const DEFAULT_INITIAL_CLUSTER: &str = "default=http://localhost:2380";
 
 /// The largest request size that etcd recommends. A larger request delays all others for too long.
-pub const RECOMMENDED_REQUEST_BYTES: u64 = 10 * 1024 * 1024;
+pub(crate) const RECOMMENDED_REQUEST_BYTES: u64 = 10 * 1024 * 1024;
 
 const DEFAULT_AUTH_TOKEN_TTL: Duration = Duration::from_secs(300);
 
@@ -569,7 +570,7 @@ impl Config {
     }
 
     /// `<data-dir>/member/snap`.
-    pub fn snap_dir(&self) -> PathBuf {
+    pub(crate) fn snap_dir(&self) -> PathBuf {
         self.member_dir().join("snap")
     }
 
@@ -590,7 +591,7 @@ impl Config {
 
     /// The peer URLs of the other members in `--initial-cluster`. A joining member asks these URLs for the members
     /// of the running cluster.
-    pub fn peers_to_ask(&self) -> Result<Vec<String>, String> {
+    pub(crate) fn peers_to_ask(&self) -> Result<Vec<String>, String> {
         cluster::peers_to_ask(self)
     }
 

@@ -30,7 +30,7 @@ pub struct ProxyFlags {
 }
 
 impl ProxyFlags {
-    pub fn read(flags: &FlagSet) -> ProxyFlags {
+    pub(crate) fn read(flags: &FlagSet) -> ProxyFlags {
         let time = |name| Duration::from_millis(flags.u64(name));
         let limit = |name| Some(time(name)).filter(|limit| !limit.is_zero());
         // In etcd 3.4 and 3.5, which have v2 discovery, `proxy` is the default.
@@ -51,14 +51,14 @@ impl ProxyFlags {
     }
 
     /// Whether this server is a proxy or may become one. Then `--advertise-client-urls` can be left out.
-    pub fn may_start(&self) -> bool {
+    pub(crate) fn may_start(&self) -> bool {
         self.mode != Mode::Off || self.replaces_member
     }
 }
 
 /// The URLs that a server advertises without `--advertise-client-urls`: those on which it listens, unless they mean all
 /// addresses. etcd would always advertise the default, `localhost`, at which other machines reach themselves.
-pub fn advertised(listened: Vec<Url>, default: Vec<Url>) -> Vec<Url> {
+pub(crate) fn advertised(listened: Vec<Url>, default: Vec<Url>) -> Vec<Url> {
     let is_open = |url: &Url| ["0.0.0.0", "::"].contains(&url.host_port().0);
     if listened.iter().any(is_open) { default } else { listened }
 }

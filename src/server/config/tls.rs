@@ -29,7 +29,7 @@ pub struct TlsFlags {
 
 impl TlsFlags {
     /// Reads the flags of the client port.
-    pub fn of_clients(flags: &FlagSet) -> TlsFlags {
+    pub(crate) fn of_clients(flags: &FlagSet) -> TlsFlags {
         let text = |name| flags.text(name).to_owned();
         TlsFlags {
             cert_file: text("cert-file"),
@@ -51,7 +51,7 @@ impl TlsFlags {
     }
 
     /// Reads the flags of the peer port.
-    pub fn of_peers(flags: &FlagSet) -> TlsFlags {
+    pub(crate) fn of_peers(flags: &FlagSet) -> TlsFlags {
         let text = |name| flags.text(name).to_owned();
         TlsFlags {
             cert_file: text("peer-cert-file"),
@@ -75,7 +75,7 @@ impl TlsFlags {
     }
 
     /// Whether certificates are to be made automatically. Given files take precedence.
-    pub fn makes_certificate(&self) -> bool {
+    pub(crate) fn makes_certificate(&self) -> bool {
         self.is_automatic && self.is_empty()
     }
 
@@ -113,7 +113,7 @@ impl TlsFlags {
     }
 
     /// The files, as etcd logs them.
-    pub fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         format!(
             "cert = {}, key = {}, client-cert={}, client-key={}, trusted-ca = {}, client-cert-auth = {}, crl-file = {}",
             self.cert_file,

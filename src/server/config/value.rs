@@ -8,16 +8,16 @@ use super::gates;
 
 const PARSE_ERROR: &str = "parse error";
 
-pub fn parse_bool(text: &str) -> Result<bool, String> {
+pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
     golang::parse_bool(text.as_bytes()).map_err(|_| PARSE_ERROR.to_owned())
 }
 
 /// Parses an unsigned number. As in Go, a prefix chooses the base: `0x1f` is 31.
-pub fn parse_u64(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_u64(text: &str) -> Result<u64, String> {
     golang::uint(text, 0).map_err(flag_error)
 }
 
-pub fn parse_i64(text: &str) -> Result<i64, String> {
+pub(crate) fn parse_i64(text: &str) -> Result<i64, String> {
     golang::int(text, 0).map_err(flag_error)
 }
 

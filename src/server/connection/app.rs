@@ -57,7 +57,7 @@ impl From<Router> for App {
 impl App {
     /// One router for all requests. It has to tell calls from other requests itself, and must have the services of
     /// `direct`, too.
-    pub fn new(direct: Option<Direct>, routes: Router) -> App {
+    pub(crate) fn new(direct: Option<Direct>, routes: Router) -> App {
         App::of_routes(Routes { direct, services: routes.clone(), pages: routes, pings: Pings::Limited })
     }
 

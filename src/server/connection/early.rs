@@ -37,7 +37,7 @@ const QUEUE_BYTES: usize = 64 << 20;
 
 /// Makes a [`Listener`](super::listen::Listener) accept connections before the member serves clients.
 #[derive(Clone, Debug)]
-pub struct Early {
+pub(crate) struct Early {
     /// Turns true when the member serves clients.
     serving: watch::Receiver<bool>,
     /// What the clients can call before that.
@@ -47,7 +47,7 @@ pub struct Early {
 
 impl Early {
     /// `app` has the routes of all later connections. `leader` is the leader's id, or 0 while there is none.
-    pub fn new(app: impl Into<App>, leader: watch::Receiver<u64>, serving: watch::Receiver<bool>) -> Early {
+    pub(crate) fn new(app: impl Into<App>, leader: watch::Receiver<u64>, serving: watch::Receiver<bool>) -> Early {
         let waiting = Waiting { app: app.into(), leader, serving: serving.clone() };
         let queue = Queue::new(&serving);
         let routes = Router::new().fallback(async move |request: Request| match queue.clone().hold(request).await {

@@ -40,7 +40,7 @@ use crate::pool::turns::Turns;
 use crate::wire::date;
 
 /// The maximum number of open streams of one connection, if `--max-concurrent-streams` is not set.
-pub const CONNECTION_STREAMS: u32 = 20_000;
+pub(crate) const CONNECTION_STREAMS: u32 = 20_000;
 
 /// The limit of received bytes for one connection. It is enough for the largest request that the log accepts, and for
 /// the request's headers.
@@ -121,12 +121,12 @@ impl Account {
     }
 
     /// Whether the connection uses TLS.
-    pub fn is_encrypted(&self) -> bool {
+    pub(crate) fn is_encrypted(&self) -> bool {
         self.0.is_encrypted
     }
 
     /// The user whom the client's certificate names.
-    pub fn user(&self) -> Option<&Arc<str>> {
+    pub(crate) fn user(&self) -> Option<&Arc<str>> {
         self.0.user.as_ref()
     }
 
@@ -237,12 +237,12 @@ impl Account {
         self.0.limits.watched.take(&self.0.watched, CONNECTION_WATCHED_BYTES, bytes)
     }
 
-    pub fn unwatch(&self, bytes: usize) {
+    pub(crate) fn unwatch(&self, bytes: usize) {
         self.0.limits.watched.release(&self.0.watched, bytes);
     }
 
     /// Waits until the client has read so much of its responses that the next one may be produced.
-    pub async fn wait_until_drained(&self) {
+    pub(crate) async fn wait_until_drained(&self) {
         while !self.is_drained() {
             tokio::time::sleep(PAUSE).await;
         }
@@ -257,7 +257,7 @@ impl Account {
         Expected { bytes, of: self.clone() }
     }
 
-    pub fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         self.may_answer(1)
     }
 
@@ -268,7 +268,7 @@ impl Account {
 
     /// Whether this connection has many open requests. If so, even a response with a single key needs a permit from
     /// the memory budget in `api/budget.rs`.
-    pub fn is_crowded(&self) -> bool {
+    pub(crate) fn is_crowded(&self) -> bool {
         const FEW_STREAMS: usize = 64;
         self.0.streams.load(Ordering::Relaxed) > FEW_STREAMS
     }
@@ -288,7 +288,7 @@ impl Stream {
     }
 
     /// The same for a body whose data went through [`Stream::charge`].
-    pub fn answer_charged(self, body: Body) -> Answer {
+    pub(crate) fn answer_charged(self, body: Body) -> Answer {
         Answer { is_charged: true, ..self.answer(body) }
     }
 
@@ -319,7 +319,7 @@ pub struct Answer {
 
 impl Answer {
     /// A body that is charged to nobody, such as that of a refusal.
-    pub fn unlimited(body: Body) -> Answer {
+    pub(crate) fn unlimited(body: Body) -> Answer {
         Answer { body, first: None, stream: None, is_charged: false, pause: None }
     }
 
@@ -468,6 +468,6 @@ fn dated(mut response: Response<Body>) -> Response<Body> {
 }
 
 /// The error for a request that needs more memory than it can get.
-pub fn exhausted() -> Status {
+pub(crate) fn exhausted() -> Status {
     Status::resource_exhausted(EtcdError::TooManyRequests.message())
 }

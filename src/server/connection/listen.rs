@@ -80,12 +80,12 @@ impl Listener {
     }
 
     /// Whether every connection is encrypted.
-    pub fn is_encrypted(&self) -> bool {
+    pub(crate) fn is_encrypted(&self) -> bool {
         self.socket.is_encrypted()
     }
 
     /// Answers connections that are opened before the member serves clients.
-    pub fn answering(self, early: &Early) -> Listener {
+    pub(crate) fn answering(self, early: &Early) -> Listener {
         Listener { early: Some(early.clone()), ..self }
     }
 
@@ -120,7 +120,7 @@ impl Listener {
     }
 
     /// Describes the port in the log, once it serves clients. `traffic` is `grpc+http`, or one of the two.
-    pub fn announcement(&self, traffic: &'static str) -> Announcement {
+    pub(crate) fn announcement(&self, traffic: &'static str) -> Announcement {
         let (is_plain, has_tls) = (!self.is_encrypted(), self.socket.has_tls());
         Announcement { address: self.address.clone(), traffic, is_plain, has_tls }
     }
@@ -128,7 +128,7 @@ impl Listener {
 
 /// What the log says about a port that serves clients, in the words of etcd.
 #[derive(Debug)]
-pub struct Announcement {
+pub(crate) struct Announcement {
     address: String,
     traffic: &'static str,
     /// Whether it accepts connections without TLS.
@@ -137,7 +137,7 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    pub fn log(&self) {
+    pub(crate) fn log(&self) {
         let Announcement { address, traffic, .. } = self;
         if self.is_plain {
             tracing::info!(traffic, address, "serving client traffic insecurely; this is strongly discouraged!");

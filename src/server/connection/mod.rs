@@ -18,7 +18,7 @@
 
 pub mod accept;
 pub mod app;
-pub mod direct;
+pub(crate) mod direct;
 pub mod diversion;
 pub mod early;
 pub mod kind;

@@ -180,7 +180,7 @@ pub(super) struct Presence {
 
 /// An extension of requests that ask for another protocol: what the connection needs after it has left HTTP.
 #[derive(Clone)]
-pub struct Upgrading {
+pub(crate) struct Upgrading {
     pub options: ServeOptions,
     visit: Arc<Visit>,
     shutdown: watch::Receiver<bool>,
@@ -188,7 +188,7 @@ pub struct Upgrading {
 
 impl Upgrading {
     /// Waits until the server shuts down or diverts its clients. The connection must then end within `options.drain`.
-    pub async fn shutdown(&mut self) {
+    pub(crate) async fn shutdown(&mut self) {
         dismissed(&mut self.shutdown, self.visit.until(true)).await;
     }
 }

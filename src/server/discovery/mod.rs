@@ -40,7 +40,7 @@ impl From<String> for Error {
 
 /// Returns the configuration, with the members that were found in `initial_cluster`. Call this only for a member that
 /// has no log yet: others know their cluster.
-pub async fn find_members(config: &Config, dialer: &Dialer) -> Result<Config, Error> {
+pub(crate) async fn find_members(config: &Config, dialer: &Dialer) -> Result<Config, Error> {
     let mut found = config.clone();
     match &config.discovery {
         None => {}

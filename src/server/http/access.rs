@@ -73,7 +73,7 @@ pub(super) async fn control(State(access): State<Arc<Access>>, request: Request,
 /// Middleware of the JSON gateway. While authentication is enabled, a client whose certificate has a common name is
 /// refused unless it logs in, with etcd's text: it would expect to be this user, but the gateway needs a token. This
 /// only explains the refusal. The gateway itself keeps the name from counting.
-pub async fn refuse_named(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
+pub(crate) async fn refuse_named(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
     let is_gateway = ["/v3/", "/v3beta/"].iter().any(|prefix| request.uri().path().starts_with(prefix));
     let name = request.extensions().get().and_then(Account::user).filter(|name| is_gateway && !name.is_empty());
     if name.is_some() && node.auth().is_enabled() && !super::gateway::uses_login(&request) {

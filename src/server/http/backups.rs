@@ -19,7 +19,7 @@ use crate::jobs::backups::{Backup, Backups, Error};
 type Asked = State<Option<Arc<Backups>>>;
 
 /// `backups` is `None` if scheduled backups are disabled.
-pub fn router(backups: Option<Arc<Backups>>) -> Router {
+pub(crate) fn router(backups: Option<Arc<Backups>>) -> Router {
     Router::new().route("/lockstep/backups", any(answer)).with_state(backups)
 }
 

@@ -26,10 +26,6 @@ const INDEX: &str = "cmdline\nprofile?seconds=30\n";
 const DEFAULT_SECONDS: u64 = 30;
 const MAX_SECONDS: u64 = 3600;
 
-pub fn vars(node: Arc<Node>) -> Router {
-    vars_with(node, std::env::args().collect())
-}
-
 /// The page needs no user, so `cmdline` must have no secrets.
 pub(crate) fn vars_with(node: Arc<Node>, cmdline: Vec<String>) -> Router {
     Router::new().route("/debug/vars", any(variables)).with_state((node, cmdline))

@@ -15,7 +15,7 @@ use crate::telemetry::log::{self, LogLevel};
 /// The maximum size of a request's body, which is far more than the name of a level needs.
 const MAX_BODY_BYTES: usize = 64 << 10;
 
-pub fn router() -> Router {
+pub(crate) fn router() -> Router {
     Router::new().route("/config/local/log", any(change_level))
 }
 

@@ -5,13 +5,13 @@
 //! because it is merged with other pages. [`fallback`] is the fallback of the merged router.
 
 pub mod access;
-pub mod backups;
+pub(crate) mod backups;
 mod browsers;
 pub mod debug;
 pub(crate) mod facts;
 pub mod gateway;
 pub mod health;
-pub mod log_level;
+pub(crate) mod log_level;
 pub mod metrics;
 pub(crate) mod moments;
 mod probe;
@@ -33,7 +33,7 @@ use http_body_util::BodyExt;
 use lockstep_core::member::raft::Lag;
 pub use lockstep_proto::etcdserverpb::AlarmType;
 
-use crate::connection::kind::{Kind, has_grpc_type, unknown_service};
+use crate::connection::kind::{Kind, unknown_service};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::process::METRICS;
 
@@ -108,14 +108,9 @@ pub async fn fallback(request: Request) -> Response {
 }
 
 /// Answers the requests for pages on a port that serves only gRPC.
-pub async fn only_grpc(request: Request) -> Response {
+pub(crate) async fn only_grpc(request: Request) -> Response {
     let text = "this URL serves only gRPC; --listen-client-http-urls has the URLs for other HTTP requests\n";
     after(request, plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, text.to_owned())).await
-}
-
-/// Whether a response is one of gRPC. For a request, the content type alone does not tell.
-pub fn is_grpc(headers: &axum::http::HeaderMap) -> bool {
-    has_grpc_type(headers)
 }
 
 /// Reads the rest of the request's body, if the body is small, and then returns `response`. Otherwise hyper might

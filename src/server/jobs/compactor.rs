@@ -21,7 +21,7 @@ pub enum Retention {
 }
 
 /// Compacts automatically, by time or by number of revisions. Runs until the member stops.
-pub async fn run(node: Arc<Node>, retention: Retention) {
+pub(crate) async fn run(node: Arc<Node>, retention: Retention) {
     // etcd's log messages name the mode, and have only the field of that mode.
     let (compactor, mode, period, kept) = match retention {
         Retention::Periodic(period) => {

@@ -25,7 +25,7 @@
 
 pub(crate) mod alarms;
 pub(crate) mod archive;
-pub mod backups;
+pub(crate) mod backups;
 pub(crate) mod cluster_version;
 pub mod compactor;
 pub(crate) mod corruption;

@@ -120,7 +120,7 @@ impl Node {
 
     /// Renews these leases. Returns for each lease its TTL in seconds, or 0 if the lease does not exist. Fails if
     /// this member is not the leader, and after the request timeout.
-    pub async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Unable> {
+    pub(crate) async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<i64>, Unable> {
         self.renew_leases_until(ids, self.expires()).await
     }
 
@@ -158,7 +158,7 @@ impl Node {
 
     /// Returns the remaining time of a lease, or `None` if the lease does not exist. Fails if this member is not the
     /// leader.
-    pub async fn lease_time_to_live(
+    pub(crate) async fn lease_time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<Option<LeaseTimeToLiveResponse>, Unable> {

@@ -105,7 +105,7 @@ use crate::telemetry::metrics::requests::Op;
 use crate::telemetry::traces::{Span, passage, requests as spans};
 
 /// One member, as its services see it. All that changes belongs to one of its parts, whose fields are private. The
-/// methods here combine several parts, or are released names.
+/// methods here combine several parts.
 pub struct Node {
     pub member_id: u64,
     pub cluster_id: u64,
@@ -156,7 +156,7 @@ impl Drop for Pending<'_> {
 /// Whether a read waits for a read-index round (`Linearizable`), or uses this member's newest view at once
 /// (`Serializable`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Consistency {
+pub(crate) enum Consistency {
     Linearizable,
     Serializable,
 }
@@ -248,7 +248,7 @@ impl Node {
     }
 
     /// Like [`Node::propose`], for a request that [`Node::encode`] has encoded.
-    pub async fn propose_encoded(&self, encoded: &mut Encoded) -> Result<Response, EtcdError> {
+    pub(crate) async fn propose_encoded(&self, encoded: &mut Encoded) -> Result<Response, EtcdError> {
         match self.propose_until(encoded, self.expires()).await? {
             Response::Deferred(deferred) => Box::pin(self.read_deferred(Flow::MEMBER, deferred, u64::MAX)).await,
             answer => Ok(answer),
@@ -316,7 +316,7 @@ impl Node {
     }
 
     /// Proposes a membership change, and returns the new list of members once this member has applied the change.
-    pub async fn propose_conf_change(&self, mut change: ConfChange) -> Result<Vec<Member>, EtcdError> {
+    pub(crate) async fn propose_conf_change(&self, mut change: ConfChange) -> Result<Vec<Member>, EtcdError> {
         self.check_writable(true)?;
         let registry = self.registries.current();
         let id = registry.next_id();
@@ -425,7 +425,7 @@ impl Node {
         self.cluster.standing().lag
     }
 
-    pub fn raised_alarms(&self) -> Arc<[AlarmMember]> {
+    pub(crate) fn raised_alarms(&self) -> Arc<[AlarmMember]> {
         self.space.raised_alarms()
     }
 
@@ -434,7 +434,7 @@ impl Node {
     }
 
     /// Whether this member is a learner. As in etcd, a learner serves only few kinds of requests.
-    pub fn is_learner(&self) -> bool {
+    pub(crate) fn is_learner(&self) -> bool {
         self.cluster.is_learner()
     }
 
@@ -458,24 +458,24 @@ impl Node {
         }
     }
 
-    pub fn watch_membership(&self) -> watch::Receiver<Arc<Membership>> {
+    pub(crate) fn watch_membership(&self) -> watch::Receiver<Arc<Membership>> {
         self.cluster.watch_membership()
     }
 
-    pub fn watch_leader(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_leader(&self) -> watch::Receiver<u64> {
         self.cluster.watch_leader()
     }
 
     /// Waits until this member has had no leader for so long that streams which require a leader must end.
-    pub async fn leaderless(&self) {
+    pub(crate) async fn leaderless(&self) {
         self.cluster.leaderless().await
     }
 
-    pub fn watch_stopping(&self) -> watch::Receiver<bool> {
+    pub(crate) fn watch_stopping(&self) -> watch::Receiver<bool> {
         self.lifecycle.watch_stopping()
     }
 
-    pub fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.lifecycle.is_stopping()
     }
 

@@ -138,7 +138,7 @@ impl Space {
 impl Node {
     /// Refuses a request that would exceed the quota. Before that, raises the alarm NOSPACE for this member. A
     /// replica leaves both to the voters.
-    pub fn check_quota(
+    pub(crate) fn check_quota(
         &self,
         request: &InternalRaftRequest,
     ) -> impl Future<Output = Result<(), EtcdError>> + Send + use<'_> {
@@ -198,12 +198,12 @@ impl Node {
         }
     }
 
-    pub fn quota_bytes(&self) -> Option<u64> {
+    pub(crate) fn quota_bytes(&self) -> Option<u64> {
         self.space.quota_bytes()
     }
 
     /// Releases the disk space that the store's file no longer needs. Reads and writes continue during this time.
-    pub async fn defragment(&self) -> Result<(), String> {
+    pub(crate) async fn defragment(&self) -> Result<(), String> {
         info!("starting defragment");
         let _not_serving = self.lifecycle.defragmenting();
         let id = self.registries.next_id();

@@ -31,12 +31,12 @@ impl Node {
     }
 
     /// Counts the changes of users and roles that this member knows.
-    pub fn auth_changes(&self) -> u64 {
+    pub(crate) fn auth_changes(&self) -> u64 {
         self.users.changes()
     }
 
     /// Applies a rule of [`Auth`] to a caller.
-    pub fn permit(
+    pub(crate) fn permit(
         &self,
         caller: &Caller,
         rule: impl FnOnce(&Auth, Identity<'_>) -> Result<(), EtcdError>,
@@ -62,17 +62,17 @@ impl Node {
     }
 
     /// Whether the caller has said who it is, if that is needed.
-    pub fn require_user(&self, caller: &Caller) -> Result<(), EtcdError> {
+    pub(crate) fn require_user(&self, caller: &Caller) -> Result<(), EtcdError> {
         let is_nobody = self.users.revision() != 0 && caller.identity().is_nobody();
         if is_nobody { Err(EtcdError::UserEmpty) } else { Ok(()) }
     }
 
-    pub fn require_root(&self, caller: &Caller) -> Result<(), EtcdError> {
+    pub(crate) fn require_root(&self, caller: &Caller) -> Result<(), EtcdError> {
         self.permit(caller, Auth::may_administrate)
     }
 
     /// Fails if a change of users has made the caller's identity too old.
-    pub fn require_new_identity(&self, caller: &Caller) -> Result<(), EtcdError> {
+    pub(crate) fn require_new_identity(&self, caller: &Caller) -> Result<(), EtcdError> {
         self.permit(caller, |auth, by| {
             let is_old = !by.user.is_empty() && by.revision < auth.revision();
             if is_old { Err(EtcdError::AuthOldRevision) } else { Ok(()) }
@@ -81,7 +81,7 @@ impl Node {
 
     /// The caller of a stream or a waiting request, which continues while users change. It must have passed a check of
     /// its first identity.
-    pub fn renewed(&self, caller: &Caller) -> Caller {
+    pub(crate) fn renewed(&self, caller: &Caller) -> Caller {
         match caller {
             Caller::User(user, _) => Caller::User(user.clone(), Identity::LASTING),
             caller => caller.clone(),
@@ -90,7 +90,7 @@ impl Node {
 
     /// Identifies the caller of an open stream for another request, because users may have changed in between. `caller`
     /// is its identity from the beginning of the stream. A simple token may have expired since.
-    pub fn identify_again(&self, caller: &Caller, proof: &Proof) -> Result<Caller, EtcdError> {
+    pub(crate) fn identify_again(&self, caller: &Caller, proof: &Proof) -> Result<Caller, EtcdError> {
         let revision = self.users.revision();
         match proof {
             Proof::Certificate(name) => Ok(certified(name)),
@@ -133,7 +133,7 @@ impl Node {
     }
 
     /// Finds the user of a request: by its token, or by the client's certificate.
-    pub fn identify(&self, source: &impl Source) -> Identifying<'_> {
+    pub(crate) fn identify(&self, source: &impl Source) -> Identifying<'_> {
         self.identify_any(source)
     }
 

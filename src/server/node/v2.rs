@@ -60,7 +60,7 @@ impl Drop for Charged {
 }
 
 /// The events of one watcher. Dropping this value ends the watch.
-pub struct Events {
+pub(crate) struct Events {
     node: Arc<Node>,
     id: u64,
     key: Vec<u8>,
@@ -70,7 +70,7 @@ pub struct Events {
 /// The watch has lost events.
 #[derive(Debug, thiserror::Error)]
 #[error("the member has stopped, or has received a snapshot that lacks events")]
-pub struct Lost;
+pub(crate) struct Lost;
 
 impl Stream for Events {
     type Item = Result<Arc<Event>, Lost>;
@@ -90,7 +90,7 @@ impl Drop for Events {
 }
 
 /// What a client watches, see [`Watch`].
-pub struct Wanted {
+pub(crate) struct Wanted {
     pub key: Vec<u8>,
     pub is_recursive: bool,
     pub is_stream: bool,
@@ -153,12 +153,6 @@ pub(crate) fn cluster_error(error: impl ToString) -> Error {
 }
 
 impl Node {
-    /// Carries out a write through the log.
-    pub async fn v2_propose(&self, request: V2Request) -> Result<Answer, Error> {
-        // The v2 API knows no users of the v3 API.
-        answer(self.propose(&Caller::Client, self.v2_entry(request).await?).await)
-    }
-
     /// Like [`Node::v2_propose`], when it is the client's turn.
     pub(crate) async fn v2_propose_in_turn(self: &Arc<Node>, request: V2Request, flow: Flow) -> Result<Answer, Error> {
         let mut encoded = self.encode(&Caller::Client, self.v2_entry(request).await?).map_err(cluster_error)?;
@@ -180,19 +174,19 @@ impl Node {
     }
 
     /// Asks this member's tree.
-    pub async fn v2_ask(&self, question: Question) -> Result<Answer, Error> {
+    pub(crate) async fn v2_ask(&self, question: Question) -> Result<Answer, Error> {
         self.v2_ask_as(self.registries.next_id(), question).await
     }
 
     /// Asks this member's tree as soon as it has all changes that were complete before. etcd writes an entry to the log
     /// for such a read. Here, a cluster whose clients only read could then not return to an earlier release.
-    pub async fn v2_ask_newest(&self, question: Question) -> Result<Answer, Error> {
+    pub(crate) async fn v2_ask_newest(&self, question: Question) -> Result<Answer, Error> {
         self.confirm().await.map_err(cluster_error)?;
         self.v2_ask(question).await
     }
 
     /// Begins a watch. Returns the tree's index, and the event of the past or the events from now on.
-    pub async fn v2_watch(
+    pub(crate) async fn v2_watch(
         self: &Arc<Node>,
         wanted: Wanted,
         account: Option<Account>,

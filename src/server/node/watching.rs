@@ -50,7 +50,7 @@ pub(crate) struct Setup {
 const VIEWS_IN_TURN: usize = 64;
 
 /// The watch streams of one thread.
-pub struct Watching {
+pub(crate) struct Watching {
     /// The number of the thread's [`Registry`].
     number: usize,
     state: Mutex<State>,
@@ -87,7 +87,7 @@ struct Streams {
 
 /// Counters for `/metrics`.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Served {
+pub(crate) struct Served {
     pub totals: Totals,
     /// The number of events that were passed to connections. An event counts once for each watcher that receives
     /// it.
@@ -110,7 +110,7 @@ struct Outbox {
 }
 
 /// The result of [`Watching::take`].
-pub enum Taken {
+pub(crate) enum Taken {
     Some,
     /// There are no responses yet. The waker is called when there are some.
     Nothing,
@@ -178,7 +178,7 @@ impl Watching {
     }
 
     /// Opens a stream, and returns the id that identifies it until [`Watching::close`].
-    pub fn open(&self, wants_leader: bool) -> Result<StreamId, EtcdError> {
+    pub(crate) fn open(&self, wants_leader: bool) -> Result<StreamId, EtcdError> {
         let mut state = self.state.lock();
         if state.is_stopped {
             return Err(EtcdError::Stopped);
@@ -198,7 +198,7 @@ impl Watching {
         Ok(stream)
     }
 
-    pub fn close(&self, stream: StreamId) {
+    pub(crate) fn close(&self, stream: StreamId) {
         let mut state = self.state.lock();
         let unsent = state.streams.outboxes.remove(&stream).map_or(0, |outbox| outbox.events);
         state.streams.pending_events -= unsent;
@@ -208,7 +208,7 @@ impl Watching {
         }
     }
 
-    pub fn request(&self, node: &Node, stream: StreamId, request: WatchRequest) {
+    pub(crate) fn request(&self, node: &Node, stream: StreamId, request: WatchRequest) {
         let mut state = self.state.lock();
         let newest = node.revision();
         state.step(self, self.clock.now(), Input::Request { stream, request, newest });
@@ -221,7 +221,7 @@ impl Watching {
 
     /// Refuses a client's request to create a watcher. The client receives `error` in the order of its requests,
     /// like a response.
-    pub fn refuse(&self, node: &Node, stream: StreamId, error: EtcdError) {
+    pub(crate) fn refuse(&self, node: &Node, stream: StreamId, error: EtcdError) {
         let mut state = self.state.lock();
         let newest = node.revision();
         state.step(self, self.clock.now(), Input::Refuse { stream, error, newest });
@@ -229,7 +229,7 @@ impl Watching {
 
     /// Moves all waiting responses of a stream to `into`. `charge` is the sum of [`Response::charge`] of the
     /// responses that were sent since the last call. They no longer count towards the memory limit of the stream.
-    pub fn take(&self, stream: StreamId, charge: usize, into: &mut VecDeque<Response>, waker: &Waker) -> Taken {
+    pub(crate) fn take(&self, stream: StreamId, charge: usize, into: &mut VecDeque<Response>, waker: &Waker) -> Taken {
         let mut state = self.state.lock();
         if charge > 0 {
             state.step(self, self.clock.now(), Input::Taken { stream, charge });
@@ -251,19 +251,19 @@ impl Watching {
         Taken::Some
     }
 
-    pub fn served(&self) -> Served {
+    pub(crate) fn served(&self) -> Served {
         let state = self.state.lock();
         let Streams { sent_events, pending_events, .. } = state.streams;
         Served { totals: state.subscriber.watchers().totals(), sent_events, pending_events }
     }
 
     /// Makes all streams check whether they may go on. Any thread may call this.
-    pub fn wake_all(&self) {
+    pub(crate) fn wake_all(&self) {
         self.state.lock().streams.outboxes.values_mut().for_each(Outbox::wake);
     }
 
     /// Ends all streams, and refuses new ones. Any thread may call this.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         let mut state = self.state.lock();
         state.is_stopped = true;
         for outbox in state.streams.outboxes.values_mut() {
@@ -385,13 +385,13 @@ impl Outbox {
 
 impl Node {
     /// The [`Watching`] for a stream that is opened on the calling thread.
-    pub fn watching(&self) -> &Arc<Watching> {
+    pub(crate) fn watching(&self) -> &Arc<Watching> {
         let here = Registry::here().map_or(0, |registry| registry.number());
         self.views.watching().get(here.saturating_sub(1)).unwrap_or(&self.views.watching()[0])
     }
 
     /// The sum of the counters of all threads.
-    pub fn watch_totals(&self) -> Served {
+    pub(crate) fn watch_totals(&self) -> Served {
         self.views.watching().iter().map(|watching| watching.served()).fold(Served::default(), |a, b| Served {
             totals: Totals {
                 streams: a.totals.streams + b.totals.streams,

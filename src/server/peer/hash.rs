@@ -52,7 +52,7 @@ pub enum HashError {
 }
 
 /// The future that [`Handler::hash_kv`](super::Handler::hash_kv) returns.
-pub type HashFuture<'a> = Pin<Box<dyn Future<Output = Result<PeerHash, String>> + Send + 'a>>;
+pub(crate) type HashFuture<'a> = Pin<Box<dyn Future<Output = Result<PeerHash, String>> + Send + 'a>>;
 
 /// The JSON of a request. A field may be missing, because Go leaves out fields that are zero.
 #[derive(Default, Deserialize, Serialize)]
@@ -152,16 +152,6 @@ impl HashResponse {
         let Header { cluster_id, member_id, revision, raft_term } = self.header;
         PeerHash { cluster_id, member_id, revision, raft_term, hash, compact_revision, hash_revision }
     }
-}
-
-/// Asks whoever answers at these peer URLs for its hash.
-pub async fn get_hash_kv(
-    dialer: &Dialer,
-    urls: &[String],
-    revision: i64,
-    limit: Duration,
-) -> Result<PeerHash, HashError> {
-    Ok(first_hash(dialer, None, urls, Question { revision, ..Question::default() }, limit).await?.into_hash())
 }
 
 /// `ids` are those of the cluster and of the member that must answer.

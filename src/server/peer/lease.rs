@@ -69,7 +69,7 @@ pub enum LeaseAnswer {
 }
 
 /// The future that [`Handler::lease`](super::Handler::lease) returns.
-pub type LeaseFuture<'a> = Pin<Box<dyn Future<Output = LeaseAnswer> + Send + 'a>>;
+pub(crate) type LeaseFuture<'a> = Pin<Box<dyn Future<Output = LeaseAnswer> + Send + 'a>>;
 
 const NOT_FOUND: &str = "lease not found";
 const NOT_PRIMARY: &str = "not a primary lessor";

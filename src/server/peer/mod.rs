@@ -105,21 +105,24 @@ use tokio::sync::{Semaphore, watch};
 use tracing::{info, warn};
 
 pub(crate) use self::border::is_stranger;
-pub use self::client::{ClusterError, RemoteCluster, RemoteMember, Versions, get_cluster_from_peers, get_version};
-pub use self::conn::{PeerUrl, UrlError};
+pub use self::client::{ClusterError, RemoteCluster, RemoteMember, get_cluster_from_peers, get_version};
+pub use self::conn::PeerUrl;
 pub(crate) use self::conn::{dial_limit, refuses_connections, with_default_limit};
-pub use self::hash::{HashError, HashFuture, PeerHash, get_hash_kv};
+pub use self::hash::HashError;
+pub(crate) use self::hash::{HashFuture, PeerHash};
 use self::identity::{Identity, hex};
 pub(crate) use self::kept::Kept;
-pub use self::lease::{LeaseAnswer, LeaseClient, LeaseError, LeaseFuture, LeaseQuestion};
+pub use self::lease::LeaseClient;
+pub(crate) use self::lease::{LeaseAnswer, LeaseError, LeaseFuture, LeaseQuestion};
 pub(crate) use self::own::Peers;
-pub use self::promote::{PromoteAnswer, PromoteFuture, promote};
+pub(crate) use self::promote::{PromoteAnswer, PromoteFuture};
 pub(crate) use self::promote::{has_caught_up, promote_as};
 pub(crate) use self::relayed_requests::members_through;
-pub use self::remote::{Latency, PeerReport, PeerStats};
+pub(crate) use self::remote::{PeerReport, PeerStats};
 use self::remote::{Remote, Sent};
-pub use self::snapshot::{Chunks, Taking, V2StoreFuture, Wanted};
-pub use self::snapshot_metrics::TransferReport;
+pub use self::snapshot::{Chunks, Taking};
+pub(crate) use self::snapshot::{V2StoreFuture, Wanted};
+pub(crate) use self::snapshot_metrics::TransferReport;
 
 /// The default of [`Timeouts::read`]. This is also the time limit for small requests to a peer.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -167,7 +170,7 @@ pub struct Config {
 
 /// The default limit for a message from a peer. etcd accepts 512 MiB. Here, 64 MiB are enough for the largest log
 /// entry ([`MAX_DATA_BYTES`](lockstep_core::wal::MAX_DATA_BYTES)), and a message with several entries is much smaller.
-pub const DEFAULT_MAX_MESSAGE_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const DEFAULT_MAX_MESSAGE_BYTES: usize = 64 * 1024 * 1024;
 
 /// The transport's callbacks into the member. They are called on tokio's threads, so they must not block.
 /// [`Transport::send`] itself calls [`Handler::unreachable`] and [`Handler::snapshot_status`], so these two must
@@ -371,7 +374,7 @@ impl Transport {
 
     /// Sets the oldest release of a peer that is accepted, and closes the streams of peers that run older ones. Such a
     /// peer then receives nothing from this member, and logs `incompatible version`.
-    pub fn set_oldest(&self, release: Version) {
+    pub(crate) fn set_oldest(&self, release: Version) {
         if self.shared.identity.set_oldest(release) {
             let peers = self.shared.peers.read();
             peers.values().filter(|peer| peer.release().is_some_and(|known| known < release)).for_each(|peer| {
@@ -418,7 +421,7 @@ impl Transport {
     }
 
     /// Whether this peer is active, and since when it is or is not.
-    pub fn activity(&self, id: u64) -> Option<(bool, Instant)> {
+    pub(crate) fn activity(&self, id: u64) -> Option<(bool, Instant)> {
         Some(self.shared.peer(id)?.status.state())
     }
 
@@ -433,7 +436,7 @@ impl Transport {
     }
 
     /// The reports of all peers, for `/metrics`.
-    pub fn reports(&self) -> Vec<PeerReport> {
+    pub(crate) fn reports(&self) -> Vec<PeerReport> {
         self.shared.peers.read().values().filter(|peer| peer.has_streams()).map(|peer| peer.report()).collect()
     }
 

@@ -36,7 +36,7 @@ pub enum PromoteAnswer {
 }
 
 /// The future that [`Handler::promote`](super::Handler::promote) returns.
-pub type PromoteFuture<'a> = Pin<Box<dyn Future<Output = PromoteAnswer> + Send + 'a>>;
+pub(crate) type PromoteFuture<'a> = Pin<Box<dyn Future<Output = PromoteAnswer> + Send + 'a>>;
 
 const NOT_FOUND: &str = "membership: ID not found";
 const NOT_LEARNER: &str = "membership: can only promote a learner member";
@@ -102,11 +102,6 @@ pub(crate) async fn has_caught_up(dialer: &Dialer, urls: &[String], id: u64, lim
         }
     }
     Err(last)
-}
-
-/// Asks the member with these peer URLs to promote a learner, without a user.
-pub async fn promote(dialer: &Dialer, urls: &[String], id: u64, limit: Duration) -> PromoteAnswer {
-    promote_as(dialer, urls, id, None, limit).await
 }
 
 /// Asks the member with these peer URLs to promote a learner, for the client that has sent `token`. Tries the URLs one

@@ -84,7 +84,7 @@ impl Probes {
 }
 
 /// The state of a peer for `/metrics`.
-pub struct PeerReport {
+pub(crate) struct PeerReport {
     /// In hexadecimal.
     pub id: String,
     pub stats: PeerStats,

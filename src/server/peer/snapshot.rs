@@ -71,7 +71,7 @@ pub type Taking<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + '
 
 /// The future that [`Handler::v2_store`](super::Handler::v2_store) returns. The error says why the snapshot cannot be
 /// sent.
-pub type V2StoreFuture<'a> = Pin<Box<dyn Future<Output = Result<Bytes, String>> + Send + 'a>>;
+pub(crate) type V2StoreFuture<'a> = Pin<Box<dyn Future<Output = Result<Bytes, String>> + Send + 'a>>;
 
 /// In which form a member takes its next snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

@@ -16,7 +16,7 @@ pub(super) struct Transfers {
 }
 
 /// The values of a `Transfers` for `/metrics`.
-pub struct TransferReport {
+pub(crate) struct TransferReport {
     pub seconds: Histogram,
     pub under_way: u64,
     pub failed: u64,
@@ -24,11 +24,11 @@ pub struct TransferReport {
 
 impl TransferReport {
     /// Whether a transfer has ever been started. As in etcd, the metrics are exported only from then on.
-    pub fn is_any(&self) -> bool {
+    pub(crate) fn is_any(&self) -> bool {
         self.any().is_some() || self.under_way + self.failed > 0
     }
 
-    pub fn any(&self) -> Option<&Histogram> {
+    pub(crate) fn any(&self) -> Option<&Histogram> {
         Some(&self.seconds).filter(|seconds| seconds.get_sample_count() > 0)
     }
 }

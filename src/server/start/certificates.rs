@@ -138,14 +138,6 @@ impl Certificates {
         Certificates { clients, metrics, outgoing, ..Certificates::default() }.announced(systemd)
     }
 
-    pub fn of_proxy(
-        clients: Option<Arc<Server>>,
-        outgoing: Option<Arc<Client>>,
-        systemd: &Systemd,
-    ) -> Result<Certificates, String> {
-        Certificates::of_grpc_proxy(clients, None, outgoing, systemd)
-    }
-
     /// The certificates of a proxy for the v2 API: for its clients, and for its connections to the peer ports and the
     /// client ports of members.
     pub fn of_v2_proxy(config: &Config, connections: usize, systemd: &Systemd) -> Result<Certificates, String> {

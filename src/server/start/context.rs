@@ -11,8 +11,8 @@
 //! * `Transport` owns the memory for the request bodies of peers.
 //! * The log, its limits and the CPU profiler belong to the process, as statics in `src/server/telemetry/`.
 //!
-//! The member of `lockstepd` and the proxies keep their metrics and tracer in `src/server/telemetry/process.rs`, where
-//! released functions without a context find them. Embedded members record nothing there.
+//! The member of `lockstepd` and the proxies keep their metrics and tracer in `src/server/telemetry/process.rs`.
+//! Embedded members record nothing there.
 
 use std::sync::Arc;
 

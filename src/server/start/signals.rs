@@ -86,7 +86,7 @@ pub fn end_by_signal(signal: i32) {
 
 /// Ends the process without stopping anything first. A started member has no other way. `exit` waits for the last
 /// lines of the log, see [`log::flush`].
-pub fn end_process(code: i32) -> ! {
+pub(crate) fn end_process(code: i32) -> ! {
     process::flush();
     std::process::exit(code)
 }

@@ -20,7 +20,7 @@ use tracing::{debug, error, info};
 use crate::node::Node;
 
 /// The status text while there is no leader.
-pub const WAITING: &str = "waiting for quorum";
+pub(crate) const WAITING: &str = "waiting for quorum";
 /// How long a message may wait while systemd's queue is full.
 const SEND_LIMIT: Duration = Duration::from_secs(1);
 
@@ -44,7 +44,7 @@ impl Systemd {
     }
 
     /// Whether systemd, or a program that acts like it, has started this process and waits for its messages.
-    pub fn is_listening(&self) -> bool {
+    pub(crate) fn is_listening(&self) -> bool {
         self.socket.is_some()
     }
 
@@ -85,20 +85,20 @@ impl Systemd {
 
     /// Reports that the process reloads its files, after SIGHUP. `systemctl reload` of a unit with
     /// `Type=notify-reload` waits for this message, and then for [`Systemd::reloaded`].
-    pub fn reloading(&self) {
+    pub(crate) fn reloading(&self) {
         let now = clock_gettime(ClockId::Monotonic);
         self.report(&format!("RELOADING=1\nMONOTONIC_USEC={}", now.tv_sec * 1_000_000 + now.tv_nsec / 1_000));
     }
 
     /// Ends [`Systemd::reloading`]. The message also means that the start is complete, so it is left out before that.
-    pub fn reloaded(&self) {
+    pub(crate) fn reloaded(&self) {
         if self.is_ready() {
             self.report("READY=1");
         }
     }
 
     /// Shows the role of the member as its status, until the member stops.
-    pub async fn show_role(self, node: Arc<Node>) {
+    pub(crate) async fn show_role(self, node: Arc<Node>) {
         let (mut leader, mut membership) = (node.watch_leader(), node.watch_membership());
         let mut shown = "";
         while self.is_listening() {

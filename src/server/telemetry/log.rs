@@ -32,10 +32,10 @@ use super::log_output::{Output, Sink};
 
 /// The target of events that are printed with zap's level `fatal`. Such an event is the last line before the
 /// process exits.
-pub const FATAL: &str = "fatal";
+pub(crate) const FATAL: &str = "fatal";
 /// The target of events about raft, such as a change of the leader. Like etcd, this module marks their lines with
 /// `"logger":"raft"`.
-pub const RAFT: &str = "raft";
+pub(crate) const RAFT: &str = "raft";
 
 /// The longest time that [`flush`] waits for outputs that are slow, but do not hang.
 const FLUSH_LIMIT: Duration = Duration::from_secs(3);
@@ -173,7 +173,7 @@ pub fn queue_panics() {
 
 /// Changes the log level of the running process. The line about the change is written while the more verbose of the
 /// old and the new level applies. Otherwise the line could be suppressed.
-pub fn set_level(level: LogLevel) {
+pub(crate) fn set_level(level: LogLevel) {
     let switch = SWITCH.get();
     let say = || tracing::info!(level = level_name(level), "changed the log level");
     let is_talkative = switch.and_then(Switch::clone_current).is_none_or(|old| old.0 <= LogLevel::Info);

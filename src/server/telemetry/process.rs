@@ -1,7 +1,6 @@
 //! The telemetry of a member or proxy that has the process to itself. Embedded members use nothing of it.
 //!
-//! These statics serve code that cannot be given a member's telemetry: the process's log, its exit, and released
-//! functions whose signatures have no place for it.
+//! These statics serve code that cannot be given a member's telemetry: the process's log, and its exit.
 
 use std::sync::{Arc, LazyLock, OnceLock, Weak};
 
@@ -18,7 +17,7 @@ static TRACER: OnceLock<Arc<Tracer>> = OnceLock::new();
 static FLUSHED_AT_EXIT: Mutex<Weak<Telemetry>> = Mutex::new(Weak::new());
 
 /// Begins to record spans. Must be called only once in a process.
-pub fn start_tracing(settings: &Settings) -> Result<Exporter, String> {
+pub(crate) fn start_tracing(settings: &Settings) -> Result<Exporter, String> {
     let (tracer, exporter) = Tracer::start(settings, METRICS.clone())?;
     let _ = TRACER.set(tracer);
     Ok(exporter)

@@ -12,13 +12,13 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// Which nodes of an event are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Nodes {
+pub(crate) enum Nodes {
     None,
     OnlyPrevious,
     Both,
 }
 
-pub fn event(event: &Event, nodes: Nodes) -> Vec<u8> {
+pub(crate) fn event(event: &Event, nodes: Nodes) -> Vec<u8> {
     let mut out = format!("{{\"action\":\"{}\"", event.action.name()).into_bytes();
     let node = Some(&event.node).filter(|_| nodes == Nodes::Both);
     let previous = event.previous.as_ref().filter(|_| nodes != Nodes::None);
@@ -46,7 +46,7 @@ fn for_clients(path: &[u8]) -> &[u8] {
 }
 
 /// The answer to a read, printed as fast as the client reads it.
-pub struct Listing {
+pub(crate) struct Listing {
     now: i64,
     is_recursive: bool,
     /// Whether hidden nodes below a directory are printed, too.
@@ -67,16 +67,16 @@ struct Open {
 }
 
 impl Listing {
-    pub fn new(found: Found, is_recursive: bool, with_hidden: bool, now: i64) -> Listing {
+    pub(crate) fn new(found: Found, is_recursive: bool, with_hidden: bool, now: i64) -> Listing {
         Listing { now, is_recursive, with_hidden, path: found.key.to_vec(), open: Vec::new(), first: Some(found.node) }
     }
 
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.open.is_empty() && self.first.is_none()
     }
 
     /// Prints the next part of the answer. A value is never divided.
-    pub fn chunk(&mut self) -> Vec<u8> {
+    pub(crate) fn chunk(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
         if let Some(node) = self.first.take() {
             out.extend_from_slice(b"{\"action\":\"get\",\"node\":");

@@ -31,7 +31,7 @@ use crate::ops::OpAnswer;
 use crate::ops::lock::{LockOp, guard};
 
 #[derive(Debug, Default)]
-pub struct Locks {
+pub(crate) struct Locks {
     /// The contenders of each lock and election, by name: `lock/a`, `elect/a`.
     rooms: BTreeMap<String, Room>,
     /// The requested fenced writes, by the name of the lock or election and the written value. Each has its

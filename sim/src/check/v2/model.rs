@@ -61,7 +61,7 @@ type Refusal = (u16, String);
 
 impl Watcher {
     /// How often the watcher is notified of an event: a stream twice, if the event removes the watched node.
-    pub fn hears(&self, event: &Event) -> usize {
+    pub(crate) fn hears(&self, event: &Event) -> usize {
         let is_exact = self.key == event.key;
         let is_below = is_within(&self.key, &event.key);
         let is_hidden = is_below && event.key[self.key.len()..].contains("/_");
@@ -75,7 +75,7 @@ impl Watcher {
 
     /// Whether the event removes the watched node, if there is one. A member that has received the event in a snapshot
     /// does not know whether there was one, and notifies the watcher.
-    pub fn may_be_removed_by(&self, event: &Event) -> bool {
+    pub(crate) fn may_be_removed_by(&self, event: &Event) -> bool {
         !event.removed.is_empty() && is_within(&event.key, &self.key)
     }
 }

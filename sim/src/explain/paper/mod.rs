@@ -13,14 +13,15 @@ use std::ops::Range;
 pub use self::answers::answers;
 pub use self::cause::cause;
 pub use self::logs::logs;
-pub use self::plot::{Column, plot};
+pub(crate) use self::plot::Column;
+pub use self::plot::plot;
 pub use self::reach::reach;
 use crate::figures::Leadership;
 use crate::report::Run;
 use crate::timeline::Timeline;
 
 /// Who reaches whom, above the answered requests.
-pub fn summary(run: &Run) -> String {
+pub(crate) fn summary(run: &Run) -> String {
     let mut canvas = canvas::Canvas::default();
     let top = reach::draw(&mut canvas, run);
     let height = answers::draw(&mut canvas, run, top);

@@ -56,10 +56,6 @@ impl<S: ReadAt> Db<S> {
         self.meta.pages * u64::from(self.meta.page_bytes)
     }
 
-    pub fn page_bytes(&self) -> u32 {
-        self.meta.page_bytes
-    }
-
     pub fn bucket(&self, name: &str) -> Result<Option<Bucket<'_, S>>, Error> {
         let mut walk = self.walk();
         let root = walk.page(self.meta.root, META_PAGE_ID, None, None)?;

@@ -25,7 +25,7 @@ use super::ReadAt;
 use frames::{Frames, Next, Record};
 
 /// The maximum length of a record. etcd never writes longer records, so a longer one is treated as damage.
-pub const MAX_RECORD_BYTES: u64 = 64 << 20;
+pub(crate) const MAX_RECORD_BYTES: u64 = 64 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -97,7 +97,7 @@ pub fn v2_steps(data: &[u8]) -> u64 {
 const CLUSTER: &[u8] = b"/0/";
 
 /// Whether a request of the v2 API publishes a member's attributes or the cluster version.
-pub fn describes_the_cluster(v2: &V2Request) -> bool {
+pub(crate) fn describes_the_cluster(v2: &V2Request) -> bool {
     v2.method == "PUT" && v2.path.starts_with(CLUSTER)
 }
 

@@ -230,7 +230,7 @@ impl Applier {
     }
 
     /// The compaction pass that the next [`Input::CompactStep`] begins, if it begins one.
-    pub fn pass_to_begin(&self) -> Option<Pass> {
+    pub(crate) fn pass_to_begin(&self) -> Option<Pass> {
         self.store.pass_to_begin()
     }
 
@@ -265,7 +265,11 @@ impl Applier {
     }
 
     /// Like [`Applier::step`], and tells `timing` about each entry.
-    pub fn step_timed(&mut self, inputs: impl IntoIterator<Item = Input>, timing: &mut impl Timing) -> Vec<Effect> {
+    pub(crate) fn step_timed(
+        &mut self,
+        inputs: impl IntoIterator<Item = Input>,
+        timing: &mut impl Timing,
+    ) -> Vec<Effect> {
         let mut step = Step::default();
         for input in inputs {
             if self.stopped {

@@ -18,7 +18,7 @@ pub struct Operations {
 }
 
 impl Operations {
-    pub const RANGE: Operations = Operations { ranges: 1, puts: 0, deletes: 0, txns: 0 };
+    pub(crate) const RANGE: Operations = Operations { ranges: 1, puts: 0, deletes: 0, txns: 0 };
 
     pub(super) fn of_put(put: &PutRequest) -> Operations {
         Operations { ranges: u64::from(put.prev_kv || needs_previous(put)), puts: 1, ..Operations::default() }

@@ -58,7 +58,7 @@ impl<'a> Command<'a> {
         }
     }
 
-    pub fn of_op(op: &'a Request) -> Command<'a> {
+    pub(crate) fn of_op(op: &'a Request) -> Command<'a> {
         match op {
             Request::RequestRange(range) => Command::Range(range),
             Request::RequestPut(put) => Command::Put(put),

@@ -53,7 +53,7 @@ pub(super) fn load(view: &View) -> Result<Box<State>, StoreError> {
 }
 
 /// Reads the tree from a view of the store, in the form that an etcd has it. The members of the cluster are left out.
-pub fn store_of(view: &View) -> Result<V2Store, StoreError> {
+pub(crate) fn store_of(view: &View) -> Result<V2Store, StoreError> {
     let state = load(view)?;
     Ok(etcd::read(&state))
 }

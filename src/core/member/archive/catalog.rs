@@ -10,7 +10,7 @@ use crate::ports::bucket::{Bucket, Error, Listed};
 use crate::tunable::Tunable;
 
 /// The most names that object stores list in one answer.
-pub const PAGE: usize = 1_000;
+pub(crate) const PAGE: usize = 1_000;
 /// The number of names that one request asks for.
 pub(super) const NAMES: Tunable = Tunable::new(PAGE, 8);
 
@@ -89,11 +89,11 @@ pub enum Refusal {
 
 impl Tail {
     /// Whether a snapshot leads to the end.
-    pub fn is_restorable(&self) -> bool {
+    pub(crate) fn is_restorable(&self) -> bool {
         self.snapshots.last().is_some_and(|newest| newest.moment.index + 1 >= self.end.since)
     }
 
-    pub fn newest_moment(&self) -> Moment {
+    pub(crate) fn newest_moment(&self) -> Moment {
         later(self.end.moment, self.snapshots.last().map_or(self.end.moment, |newest| newest.moment))
     }
 }
@@ -255,7 +255,7 @@ pub fn for_each(bucket: &dyn Bucket, folder: &str, after: &str, take: &mut dyn F
 }
 
 /// The first index and the size of up to `limit` log objects, from index `from` on. Empty only if there are none.
-pub fn log_names(bucket: &dyn Bucket, timeline: u64, from: u64, limit: usize) -> Result<Vec<(u64, u64)>, Error> {
+pub(crate) fn log_names(bucket: &dyn Bucket, timeline: u64, from: u64, limit: usize) -> Result<Vec<(u64, u64)>, Error> {
     let mut after = format::log_name(timeline, from.saturating_sub(1));
     loop {
         let page = bucket.list(&format::log_folder(timeline), &after, limit)?;

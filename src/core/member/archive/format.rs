@@ -223,7 +223,7 @@ impl Header {
     }
 
     /// Like [`Header::decode`], and checks that the object is the one of this timeline's log that begins at `index`.
-    pub fn of_log(timeline: u64, index: u64, bytes: &[u8]) -> Result<Header, Error> {
+    pub(crate) fn of_log(timeline: u64, index: u64, bytes: &[u8]) -> Result<Header, Error> {
         let name = log_name(timeline, index);
         let header = Header::decode(&name, bytes)?;
         let is_named = matches!(header.kind, Kind::Log { first, .. } | Kind::Gap { first } if first == index);
@@ -313,7 +313,7 @@ pub fn parse_timeline_name(name: &str) -> Option<u64> {
     number(name.rsplit('/').next()?).filter(|timeline| timeline_name(*timeline) == name)
 }
 
-pub fn timeline_folder(timeline: u64) -> String {
+pub(crate) fn timeline_folder(timeline: u64) -> String {
     format!("{timeline:06}")
 }
 
@@ -340,7 +340,7 @@ pub fn log_folder(timeline: u64) -> String {
     format!("{timeline:06}/log")
 }
 
-pub fn parts_folder(timeline: u64) -> String {
+pub(crate) fn parts_folder(timeline: u64) -> String {
     format!("{timeline:06}/parts")
 }
 
@@ -355,7 +355,7 @@ pub fn parse_log_name(timeline: u64, name: &str) -> Option<u64> {
 }
 
 /// The parts of all snapshots whose log begins before `log_from` have smaller names than this.
-pub fn parts_bound(timeline: u64, log_from: u64) -> String {
+pub(crate) fn parts_bound(timeline: u64, log_from: u64) -> String {
     format!("{}/{log_from:020}", parts_folder(timeline))
 }
 

@@ -65,12 +65,12 @@ impl Change<'_> {
     }
 
     /// Whether the tokens of [`Change::user`] end with this change, or those of all users if there is none.
-    pub fn ends_tokens(&self) -> bool {
+    pub(crate) fn ends_tokens(&self) -> bool {
         matches!(self, Change::Disable) || self.user().is_some()
     }
 
     /// The user who has to log in again after this change.
-    pub fn user(&self) -> Option<&str> {
+    pub(crate) fn user(&self) -> Option<&str> {
         match self {
             Change::DeleteUser(request) => Some(&request.name),
             Change::ChangePassword(request) => Some(&request.name),

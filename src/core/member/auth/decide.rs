@@ -101,7 +101,7 @@ impl Auth {
         keys.iter().try_for_each(|key| self.may_read(by, key.as_ref(), b""))
     }
 
-    pub fn may_put(&self, by: Identity<'_>, keys_of: KeysOf<'_>, put: &PutRequest) -> Decision {
+    pub(crate) fn may_put(&self, by: Identity<'_>, keys_of: KeysOf<'_>, put: &PutRequest) -> Decision {
         self.may_write(by, &put.key, b"")?;
         if put.lease != 0 {
             // A user who can attach a key to a lease could also let the lease expire, which deletes its keys.
@@ -110,7 +110,7 @@ impl Auth {
         if put.prev_kv { self.may_read(by, &put.key, b"") } else { Ok(()) }
     }
 
-    pub fn may_delete(&self, by: Identity<'_>, delete: &DeleteRangeRequest) -> Decision {
+    pub(crate) fn may_delete(&self, by: Identity<'_>, delete: &DeleteRangeRequest) -> Decision {
         self.may_write(by, &delete.key, &delete.range_end)?;
         if delete.prev_kv { self.may_read(by, &delete.key, &delete.range_end) } else { Ok(()) }
     }

@@ -12,7 +12,7 @@ use crate::mvcc::read::Detail;
 pub const REQUEST: u64 = 1 << 10;
 pub(super) const ROW: u64 = 256;
 /// Estimates take time, too. A request that cannot be estimated quickly costs at least this much.
-pub const HUGE: u64 = 16 << 20;
+pub(crate) const HUGE: u64 = 16 << 20;
 /// The number of a write's operations that are looked up in the index.
 const ESTIMATES: u32 = 512;
 

@@ -40,7 +40,7 @@ impl<T> Gate<T> {
         self.waiting.pop_if(|(units, _)| *units <= room).inspect(|(units, _)| self.used += units)
     }
 
-    pub fn has_waiters(&self) -> bool {
+    pub(crate) fn has_waiters(&self) -> bool {
         !self.waiting.is_empty()
     }
 

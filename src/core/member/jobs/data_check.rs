@@ -26,7 +26,7 @@ use crate::mvcc::{HashKv, View};
 use crate::ports::clock::Instant;
 
 /// How long a difference lasts without a majority before the alarm, so that a voter that starts late can decide.
-pub const SPLIT_MS: u64 = 15_000;
+pub(crate) const SPLIT_MS: u64 = 15_000;
 /// The pause before the first round beside etcd's checks, which are to raise their alarm first.
 pub const BESIDE_ETCD_CHECKS_MS: u64 = 60_000;
 /// Between two rounds. It doubles with each round that has no result.

@@ -13,7 +13,7 @@ use crate::member::error::EtcdError;
 use crate::ports::clock::Instant;
 
 /// The time between two checks.
-pub const INTERVAL_MS: u64 = 5_000;
+pub(crate) const INTERVAL_MS: u64 = 5_000;
 /// The bytes of `defrag`, which `lease list` shows as `0000646566726167`.
 pub const TURN_LEASE: i64 = 0x6465_6672_6167;
 /// Under steady writes and compactions, a file settles at up to 2.8 times the most data that it holds, and would take

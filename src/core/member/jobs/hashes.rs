@@ -23,7 +23,7 @@ impl CompactionHashes {
     }
 
     /// The hashes that a check for corruption may compare.
-    pub fn comparable(&self) -> Vec<HashKv> {
+    pub(crate) fn comparable(&self) -> Vec<HashKv> {
         self.0.lock().values().filter(|(_, is_comparable)| *is_comparable).map(|(hash, _)| *hash).collect()
     }
 

@@ -10,7 +10,7 @@ use crate::mvcc::View;
 use crate::mvcc::read::Read;
 
 /// The time from the end of a check to the next one.
-pub const INTERVAL_MS: u64 = 1_000;
+pub(crate) const INTERVAL_MS: u64 = 1_000;
 /// When the store has reached this percentage of its quota, the member warns.
 pub const WARN_PERCENT: u64 = 80;
 /// The leader disarms the alarm once the store is below this percentage of its quota.
@@ -128,7 +128,7 @@ impl Quota {
     }
 
     /// A tenant needs a compaction to go on, so the next one does not wait until the store has grown.
-    pub fn hurry(&mut self) {
+    pub(crate) fn hurry(&mut self) {
         self.early_bytes = Some(0);
     }
 

@@ -62,7 +62,7 @@ pub struct Settings {
 
 impl Settings {
     /// etcd's interval of checkpoints.
-    pub const CHECKPOINT_MS: u64 = 300_000;
+    pub(crate) const CHECKPOINT_MS: u64 = 300_000;
 
     pub fn new(election_timeout_ms: u64) -> Settings {
         Settings {

@@ -92,7 +92,7 @@ impl Membership {
     /// Whether an etcd has proposed the request with this id. An etcd's request ids begin with the last 16 bits of its
     /// member id, and it publishes its client URLs before it proposes a client's request, but announces nothing. The
     /// request ids of Lockstep are hashes.
-    pub fn is_from_etcd(&self, request_id: u64) -> bool {
+    pub(crate) fn is_from_etcd(&self, request_id: u64) -> bool {
         let begins = |member: &Member| member.id as u16 == (request_id >> 48) as u16;
         self.members.values().any(|m| begins(m) && !m.client_urls.is_empty() && !self.has_announced(m.id))
     }

@@ -69,7 +69,7 @@ impl History {
         self.seal == History::INHERITED.seal
     }
 
-    pub fn began_empty(self) -> bool {
+    pub(crate) fn began_empty(self) -> bool {
         self.origin == EMPTY && self.recovery == 0
     }
 

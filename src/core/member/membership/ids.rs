@@ -41,7 +41,7 @@ pub fn member_id(peer_urls: &[String], token: &str) -> u64 {
 
 /// The id of a member that is added to a running cluster. It is computed as [`member_id`], with the time in seconds
 /// instead of the token. So a member that is removed, and added again with the same URLs, gets a new id.
-pub fn added_member_id(peer_urls: &[String], unix_seconds: u64) -> u64 {
+pub(crate) fn added_member_id(peer_urls: &[String], unix_seconds: u64) -> u64 {
     member_id(peer_urls, &unix_seconds.to_string())
 }
 

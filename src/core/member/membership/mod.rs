@@ -148,7 +148,7 @@ struct Row {
 }
 
 /// Replaces the member in a row of the store, and keeps the rest of the row.
-pub fn with_member(row: &[u8], member: &Member) -> serde_json::Result<Vec<u8>> {
+pub(crate) fn with_member(row: &[u8], member: &Member) -> serde_json::Result<Vec<u8>> {
     let row: Row = serde_json::from_slice(row)?;
     serde_json::to_vec(&Row { member: member.clone(), ..row })
 }
@@ -194,7 +194,7 @@ impl Membership {
     }
 
     /// Sets this member's own limit of learners, for changes that do not contain a limit.
-    pub fn set_max_learners(&mut self, most: Option<u64>) {
+    pub(crate) fn set_max_learners(&mut self, most: Option<u64>) {
         self.max_learners = most;
     }
 
@@ -206,19 +206,19 @@ impl Membership {
 
     /// Whether the started voters are still a majority after a new voter, which has not started yet, is added. If
     /// the cluster has only one voter, it is enough that this voter has started.
-    pub fn is_ready_to_add_voter(&self) -> bool {
+    pub(crate) fn is_ready_to_add_voter(&self) -> bool {
         let (started, all) = self.count_voters(|_| true);
         (started, all) == (1, 1) || started > all.div_ceil(2)
     }
 
     /// Whether the started voters are still a majority after this member is removed.
-    pub fn is_ready_to_remove_voter(&self, id: u64) -> bool {
+    pub(crate) fn is_ready_to_remove_voter(&self, id: u64) -> bool {
         let (started, all) = self.count_voters(|m| m.id != id);
         started > all / 2
     }
 
     /// Whether the started voters are a majority after a learner is promoted. The learner counts as started.
-    pub fn is_ready_to_promote(&self) -> bool {
+    pub(crate) fn is_ready_to_promote(&self) -> bool {
         let (started, all) = self.count_voters(|_| true);
         started + 1 > all.div_ceil(2)
     }

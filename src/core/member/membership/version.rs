@@ -198,7 +198,7 @@ impl Membership {
 
     /// The index up to which the log must not be sent to other members, because it may set a cluster version that is
     /// too new for them. A member that needs these entries is sent a snapshot.
-    pub fn obsolete_log(&self) -> Option<u64> {
+    pub(crate) fn obsolete_log(&self) -> Option<u64> {
         self.downgrade.lowered_at.checked_sub(1).filter(|index| *index > 0)
     }
 

@@ -34,7 +34,7 @@ impl Fetch {
     /// Reads the entries from the write-ahead log. Returns no entries if some of them were released, or truncated
     /// from the end of the log, after the fetch was requested. That is not an error: no follower needs them from
     /// this member any more.
-    pub fn read_from(&self, wal: &Wal) -> std::result::Result<Vec<raftpb::Entry>, wal::Error> {
+    pub(crate) fn read_from(&self, wal: &Wal) -> std::result::Result<Vec<raftpb::Entry>, wal::Error> {
         match wal.read(self.low, self.high, self.max_bytes) {
             Err(wal::Error::Released { .. } | wal::Error::Unavailable { .. }) => {
                 sometimes!("fetched entries were gone when the log came to read them");

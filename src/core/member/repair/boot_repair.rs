@@ -164,7 +164,7 @@ impl Setup {
     /// Whether a member that cannot boot has peers to ask. The flags of a member that was forced into its own cluster
     /// still name its former cluster, so `--auto-repair` asks only noted peers. A repair of freshly restored files
     /// could undo the restore, and repeating the restore loses nothing.
-    pub fn has_helpers(&self) -> bool {
+    pub(crate) fn has_helpers(&self) -> bool {
         (self.flags.auto_rejoin || self.flags.auto_repair && self.files.peers().is_some())
             && !self.urls().is_empty()
             && !self.files.is_fresh_restore()

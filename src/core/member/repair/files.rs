@@ -238,7 +238,7 @@ impl Files {
     }
 
     /// Whether a recovery has left out the member of this log. With others like it, it could form a second quorum.
-    pub fn is_left_out(&self) -> bool {
+    pub(crate) fn is_left_out(&self) -> bool {
         self.disk.exists(LEFT_OUT_PATH).unwrap_or(false) && Wal::exists(&*self.wal_disk, &self.wal_dir).unwrap_or(true)
     }
 
@@ -248,7 +248,7 @@ impl Files {
         self.disk.sync_dir(MEMBER_DIR)
     }
 
-    pub fn forget_left_out(&self) -> io::Result<()> {
+    pub(crate) fn forget_left_out(&self) -> io::Result<()> {
         remove(&*self.disk, LEFT_OUT_PATH)
     }
 

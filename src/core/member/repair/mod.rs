@@ -122,7 +122,7 @@ impl Part {
 }
 
 impl Flags {
-    pub fn cover(self, part: Part) -> bool {
+    pub(crate) fn cover(self, part: Part) -> bool {
         self.auto_rejoin || self.auto_repair && part == Part::Store
     }
 }

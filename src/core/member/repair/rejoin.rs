@@ -195,13 +195,13 @@ impl Applicant {
     }
 
     /// Whether a process may have voted or acknowledged entries as this member.
-    pub fn has_run(&self, member: &Member) -> bool {
+    pub(crate) fn has_run(&self, member: &Member) -> bool {
         (!member.client_urls.is_empty() || member.id == self.lost_id) && !mutation!(WipedMemberKeepsId)
     }
 
     /// Whether the files may be given up for a cluster of this history. Damaged files may, unless they are known to be
     /// of another one. Sound files need proof, or neither side may have begun since there are identities.
-    pub fn may_yield_to(&self, cluster: History) -> bool {
+    pub(crate) fn may_yield_to(&self, cluster: History) -> bool {
         let own = self.history.unwrap_or_default();
         let is_old = |history: History| history.is_unknown() || history == History::INHERITED;
         !own.differs(cluster)
@@ -229,7 +229,7 @@ impl Search {
         Search { applicant, is_replaced, founds, is_beside_cluster: false, replicas: BTreeSet::new(), owner }
     }
 
-    pub fn presence(&self) -> Presence {
+    pub(crate) fn presence(&self) -> Presence {
         let has_data = self.applicant.has_files || self.applicant.cluster_id != 0;
         Presence { nonce: self.applicant.nonce, founds: self.founds.filter(|_| !self.is_beside_cluster), has_data }
     }
@@ -312,7 +312,7 @@ impl Search {
 
     /// The place that the applicant would take without `--auto-rejoin`: all running members list it as new. It may do
     /// so if none of them will ever be a sponsor. The guard then protects the cluster.
-    pub fn unsponsored_place(&self, heard: &[(String, Heard)]) -> Option<Admission> {
+    pub(crate) fn unsponsored_place(&self, heard: &[(String, Heard)]) -> Option<Admission> {
         let mut places = heard.iter().filter_map(|(_, heard)| {
             let Heard::Cluster { cluster_id, members, .. } = heard else { return None };
             let own = self.applicant.among(members).filter(|own| !self.applicant.has_run(own));

@@ -9,7 +9,7 @@ use crate::mvcc::{LostRows, View};
 use crate::ports::clock::Instant;
 
 /// Reads of clients begin a round. Damage that watchers and jobs find waits for this interval.
-pub const INTERVAL_MS: u64 = 500;
+pub(crate) const INTERVAL_MS: u64 = 500;
 /// The pause after no peer has helped doubles between these bounds. It ends when another peer connects.
 const FIRST_PAUSE_MS: u64 = 250;
 const LONGEST_PAUSE_MS: u64 = 30_000;

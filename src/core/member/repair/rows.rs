@@ -78,7 +78,7 @@ struct WireRow {
 
 impl Mender {
     /// Call this instead of [`Mender::next`] while the newest view is neither damaged nor mended.
-    pub fn file_is_sound(&mut self) {
+    pub(crate) fn file_is_sound(&mut self) {
         (self.verified_to, self.is_verified) = (Revision::default(), false);
     }
 
@@ -110,7 +110,7 @@ impl Mender {
 
 /// Whether a member may restart for a store. `sound` are the peers that have offered theirs. They must be a quorum,
 /// since any other one may restart at the same moment.
-pub fn may_restart(membership: &Membership, sound: &[u64]) -> bool {
+pub(crate) fn may_restart(membership: &Membership, sound: &[u64]) -> bool {
     2 * membership.voters().filter(|voter| sound.contains(&voter.id)).count() > membership.voters().count()
 }
 

@@ -100,7 +100,7 @@ impl Fetcher {
         Ok(Fetcher { wal, mark: log.snapshot, files, snapshots })
     }
 
-    pub fn owner(&self) -> wal::Metadata {
+    pub(crate) fn owner(&self) -> wal::Metadata {
         self.wal.metadata()
     }
 

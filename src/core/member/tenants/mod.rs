@@ -22,7 +22,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use lockstep_proto::locksteppb::{self as pb, TenantChange, TenantStatus};
 use prost::Message;
 
-pub use self::quota::{Exceeded, Reserved};
+pub(crate) use self::quota::Exceeded;
+pub use self::quota::Reserved;
 pub use self::rates::{Access, Pace, Watch};
 use crate::member::fair::Flow;
 use crate::mvcc::prefixes::Prefixes;
@@ -118,7 +119,7 @@ impl Tenants {
         self.by_name.get(name).ok_or_else(|| format!("there is no tenant {name:?}; `tenant list` shows all"))
     }
 
-    pub fn of_user(&self, user: &str) -> Option<&Arc<Tenant>> {
+    pub(crate) fn of_user(&self, user: &str) -> Option<&Arc<Tenant>> {
         self.by_user.get(user)
     }
 

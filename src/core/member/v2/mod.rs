@@ -46,7 +46,7 @@ pub use self::watchers::{Notice, Watch};
 
 /// The index of a new tree. A new etcd with one member has it too, because its tree starts with the cluster's data.
 /// Clients take the index 0 for none.
-pub const FIRST_INDEX: u64 = 3;
+pub(crate) const FIRST_INDEX: u64 = 3;
 
 /// The directory of the keys of clients.
 pub const KEYS: &str = "/1";
@@ -93,7 +93,7 @@ pub struct Watching {
 
 /// The request by which the leader removes expired nodes; `None` if there are none yet. `next_expiry` is the time at
 /// which the next node expires, and `now` the leader's, both in nanoseconds of Unix time.
-pub fn expiry_request(next_expiry: Option<i64>, now: i64) -> Option<V2Request> {
+pub(crate) fn expiry_request(next_expiry: Option<i64>, now: i64) -> Option<V2Request> {
     let is_due = next_expiry.is_some_and(|at| at <= now);
     is_due.then(|| V2Request { method: "SYNC".to_owned(), time: now, ..V2Request::default() })
 }
@@ -134,13 +134,13 @@ impl State {
     }
 
     /// Sets the index without a change of the tree. In an etcd, changes of the membership raise it, too.
-    pub fn set_index(&mut self, index: u64) {
+    pub(crate) fn set_index(&mut self, index: u64) {
         self.index = index;
         self.history.set_last(index);
     }
 
     /// The time at which the next node expires, in nanoseconds of Unix time.
-    pub fn next_expiry(&self) -> Option<i64> {
+    pub(crate) fn next_expiry(&self) -> Option<i64> {
         self.tree.next_expiry().map(|(at, _)| at)
     }
 

@@ -60,7 +60,7 @@ struct Lane {
 }
 
 impl Feed {
-    pub const MOST_LANES: usize = u64::BITS as usize;
+    pub(crate) const MOST_LANES: usize = u64::BITS as usize;
 
     /// `revision` is that of the newest view.
     pub fn new(lanes: usize, revision: i64) -> Feed {

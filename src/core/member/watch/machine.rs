@@ -270,7 +270,7 @@ impl Watchers {
     }
 
     /// From now on, a watcher whose events cannot be read tries again for a few seconds, in which a peer may send them.
-    pub fn wait_for_repairs(&mut self) {
+    pub(crate) fn wait_for_repairs(&mut self) {
         self.patience_ms = REPAIR_MS;
     }
 
@@ -351,7 +351,7 @@ impl Watchers {
     }
 
     /// The next watchers of this stream take turns with the others of this caller. At first, each stream is a caller.
-    pub fn set_caller(&mut self, stream: StreamId, caller: u64) {
+    pub(crate) fn set_caller(&mut self, stream: StreamId, caller: u64) {
         if let Some(stream) = self.by_id.get(&stream) {
             self.streams[*stream].caller = caller;
         }

@@ -61,7 +61,7 @@ mod response;
 mod shield;
 mod subscriber;
 
-pub use feed::{Feed, Lanes};
+pub use feed::Feed;
 pub use machine::{Effect, Input, Options, StreamId, Totals, Watchers};
 pub use outline::Unread;
 pub use response::{Events, MaybeUnread, Response, What};

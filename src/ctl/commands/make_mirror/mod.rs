@@ -64,7 +64,7 @@ pub static FLAGS: &[Flag] = &[
     flag("prune", Kind::Bool, "false", "also delete keys that the source lacks and the mirror has not written"),
     flag("check", Kind::Bool, "false", "compare, change no key, and exit with 0 only if the copy has caught up"),
 ];
-pub static LONG: &str =
+pub(crate) static LONG: &str =
     "The destination is one endpoint or a comma-separated list. Prints the number of copied keys and events every 30
 seconds, and runs until it fails or is stopped. Then it prints the --rev to resume with.
 ";

@@ -26,11 +26,11 @@ use crate::flags::{Flag, Kind, flag};
 use crate::printer::Format;
 use crate::{Context, Failure, code, emit, missing};
 
-pub static FLAGS: &[Flag] = &[
+pub(crate) static FLAGS: &[Flag] = &[
     flag("once", Kind::Bool, "false", "print one table and end"),
     flag("callers", Kind::Bool, "false", "show the heaviest users, addresses and prefixes, and the largest prefixes"),
 ];
-pub static LONG: &str =
+pub(crate) static LONG: &str =
     "Shows role, state, lag, size and latencies of the members at the endpoints, or with --cluster of all
 members, the last backup, and the last slow requests. Refreshes every two seconds; 'q' or Ctrl-C ends it.
 
@@ -42,7 +42,7 @@ Of members without the page, such as those of etcd, only role and size are shown
 
 const REFRESH: Duration = Duration::from_secs(2);
 
-pub fn run(context: &mut Context) -> Result<(), Failure> {
+pub(crate) fn run(context: &mut Context) -> Result<(), Failure> {
     if !context.flags.args.is_empty() {
         return Err(Failure::new(code::BAD_ARGS, "top accepts no arguments"));
     }

@@ -43,7 +43,7 @@ impl Finding {
         Finding { level: Level::Ok, text: text.into() }
     }
 
-    pub fn warning(text: impl Into<String>) -> Finding {
+    pub(crate) fn warning(text: impl Into<String>) -> Finding {
         Finding { level: Level::Warning, text: text.into() }
     }
 
@@ -52,7 +52,7 @@ impl Finding {
     }
 
     /// A certificate that has expired, is not valid yet, or expires soon. `place` is its file or its endpoint.
-    pub fn of_dates(place: &str, certificate: &Certificate) -> Option<Finding> {
+    pub(crate) fn of_dates(place: &str, certificate: &Certificate) -> Option<Finding> {
         let (now_s, name) = (now_s(), certificate.name());
         let (from, until) = (date(certificate.not_before_s), date(certificate.not_after_s));
         let left_days = days_left(certificate);
@@ -71,12 +71,12 @@ impl Finding {
 }
 
 /// The number of whole days until a certificate expires. Negative: it has expired.
-pub fn days_left(certificate: &Certificate) -> i64 {
+pub(crate) fn days_left(certificate: &Certificate) -> i64 {
     (certificate.not_after_s - now_s()).div_euclid(DAY_S)
 }
 
 /// Describes a certificate without problems.
-pub fn describe(details: &Details) -> String {
+pub(crate) fn describe(details: &Details) -> String {
     let names = details.names();
     let purpose = if details.is_ca { "CA " } else { "" };
     let hosts = if names.is_empty() { String::new() } else { format!(" for {}", names.join(", ")) };

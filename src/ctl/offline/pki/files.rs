@@ -16,12 +16,12 @@ const CA_NAMES: [&str; 2] = ["ca.pem", "ca.crt"];
 const CERTIFICATE_EXTENSIONS: [&str; 4] = ["pem", "crt", "cert", "cer"];
 
 /// The file of the CA in a folder. `None`: there is none.
-pub fn ca_in(dir: &str) -> Option<String> {
+pub(crate) fn ca_in(dir: &str) -> Option<String> {
     CA_NAMES.iter().map(|name| join(dir, name)).find(|path| Path::new(path).exists())
 }
 
 /// The folder of a file.
-pub fn folder_of(path: &str) -> String {
+pub(crate) fn folder_of(path: &str) -> String {
     let above = Path::new(path).parent().filter(|above| !above.as_os_str().is_empty());
     above.unwrap_or(Path::new(".")).to_string_lossy().into_owned()
 }
@@ -32,7 +32,7 @@ pub fn join(dir: &str, name: &str) -> String {
 
 /// The usual names for the key of a certificate: `server-key.pem` for `server.pem`, as cfssl has it, `server.key` for
 /// `server.crt`, and `key.pem` for `cert.pem`.
-pub fn key_names(cert_file: &str) -> Vec<String> {
+pub(crate) fn key_names(cert_file: &str) -> Vec<String> {
     let part = |part: Option<&OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
     let path = Path::new(cert_file);
     let (stem, extension) = (part(path.file_stem()), part(path.extension()));
@@ -45,7 +45,7 @@ pub fn key_names(cert_file: &str) -> Vec<String> {
 
 /// Replaces folders by the certificate files in them. Leaves out files that have the name of a key, because
 /// `pki/*.pem` names these, too. But a single file is always kept.
-pub fn certificates_among(paths: Vec<String>) -> Result<Vec<String>, String> {
+pub(crate) fn certificates_among(paths: Vec<String>) -> Result<Vec<String>, String> {
     if let [path] = paths.as_slice()
         && !Path::new(path).is_dir()
     {
@@ -82,7 +82,7 @@ pub fn certificates_among(paths: Vec<String>) -> Result<Vec<String>, String> {
 }
 
 /// Refuses to replace files unless the user wants it.
-pub fn refuse_existing(paths: &[&String], is_forced: bool, advice: &str) -> Result<(), String> {
+pub(crate) fn refuse_existing(paths: &[&String], is_forced: bool, advice: &str) -> Result<(), String> {
     // `Path::exists` returns false for a dangling symbolic link, although its name is in use.
     let existing = paths.iter().find(|path| fs::symlink_metadata(path).is_ok());
     match existing.filter(|_| !is_forced) {
@@ -113,6 +113,6 @@ pub fn save(cert_file: &str, all: &[Details], new_key: Option<(&str, &KeyPair)>)
     Replacement::finish_all(&replacements).map_err(|error| failed(cert_file, error))
 }
 
-pub fn create_folder(dir: &str) -> Result<(), String> {
+pub(crate) fn create_folder(dir: &str) -> Result<(), String> {
     fs::create_dir_all(dir).map_err(|error| format!("cannot create {dir}: {}", errno_text(&error)))
 }

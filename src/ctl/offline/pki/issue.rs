@@ -41,7 +41,7 @@ pub struct Request {
 }
 
 impl Kind {
-    pub const NAMES: [&str; 3] = ["server", "peer", "client"];
+    pub(crate) const NAMES: [&str; 3] = ["server", "peer", "client"];
 
     pub fn parse(name: &str) -> Option<Kind> {
         [Kind::Server, Kind::Peer, Kind::Client].into_iter().find(|kind| kind.to_string() == name)

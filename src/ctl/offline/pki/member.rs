@@ -11,7 +11,7 @@ use super::files;
 
 /// The client port or the peer port of a member.
 #[derive(Clone, Debug)]
-pub struct Port {
+pub(crate) struct Port {
     /// `client` or `peer`.
     pub name: &'static str,
     /// What the flags of this port for certificates begin with: `--` or `--peer-`.
@@ -29,7 +29,7 @@ pub struct Port {
 
 impl Port {
     /// Checks the port as it would be used. `trusted_ca_file` is the file that clients have. Empty: unknown.
-    pub fn check(&self, trusted_ca_file: &str) -> Vec<Finding> {
+    pub(crate) fn check(&self, trusted_ca_file: &str) -> Vec<Finding> {
         let Settings { cert_file, key_file, .. } = &self.settings.common;
         let Port { name, flags, .. } = self;
         let is_given = !cert_file.is_empty() || !key_file.is_empty();

@@ -19,7 +19,7 @@ use lockstep_proto::etcdserverpb::{RangeRequest, TxnRequest};
 use parking_lot::Mutex;
 
 /// How long an answer is used.
-pub const LIFETIME: Duration = Duration::from_secs(5);
+pub(crate) const LIFETIME: Duration = Duration::from_secs(5);
 /// The limits of etcd, and of memory.
 const ENTRIES_MAX: usize = 2048;
 const BYTES_MAX: usize = 64 << 20;
@@ -30,7 +30,7 @@ const CLEANING_INTERVAL: Duration = Duration::from_millis(500);
 /// For each of these groups of keys, the cache knows the revision of the last write.
 const GROUPS: usize = 4096;
 
-pub struct Cache {
+pub(crate) struct Cache {
     state: Mutex<State>,
     hasher: RandomState,
 }
@@ -83,7 +83,7 @@ impl Default for Cache {
 
 impl Cache {
     /// The marshalled answer to a serializable read, if it is known and not older than the revision `oldest`.
-    pub fn get(&self, request: &RangeRequest, oldest: i64) -> Option<Result<Bytes, EtcdError>> {
+    pub(crate) fn get(&self, request: &RangeRequest, oldest: i64) -> Option<Result<Bytes, EtcdError>> {
         let state = self.state.lock();
         if request.revision > 0 && request.revision < state.compacted {
             return Some(Err(EtcdError::Compacted));
@@ -95,7 +95,7 @@ impl Cache {
 
     /// Keeps the answer to a read, which has this revision. Later serializable reads may get it, even if this read was
     /// linearizable.
-    pub fn add(&self, mut request: RangeRequest, answer: Bytes, revision: i64) {
+    pub(crate) fn add(&self, mut request: RangeRequest, answer: Bytes, revision: i64) {
         if answer.len() > ENTRY_BYTES_MAX {
             return;
         }
@@ -129,7 +129,7 @@ impl Cache {
 
     /// Forgets the answers that this write to a key or range has changed. The revision is 0 if the write has failed,
     /// and it is not known whether it was carried out.
-    pub fn written(&self, key: &[u8], range_end: &[u8], revision: i64) {
+    pub(crate) fn written(&self, key: &[u8], range_end: &[u8], revision: i64) {
         let group = self.group(key);
         let mut state = self.state.lock();
         state.written_any = state.written_any.max(revision);
@@ -152,7 +152,7 @@ impl Cache {
     }
 
     /// [`Cache::written`] for each write in a txn, whichever branch was taken.
-    pub fn written_by(&self, txn: &TxnRequest, revision: i64) {
+    pub(crate) fn written_by(&self, txn: &TxnRequest, revision: i64) {
         for op in txn.success.iter().chain(&txn.failure) {
             match &op.request {
                 Some(Request::RequestPut(put)) => self.written(&put.key, b"", revision),
@@ -163,13 +163,13 @@ impl Cache {
         }
     }
 
-    pub fn compacted(&self, revision: i64) {
+    pub(crate) fn compacted(&self, revision: i64) {
         let mut state = self.state.lock();
         state.compacted = state.compacted.max(revision);
     }
 
     /// Forgets all answers.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         let mut state = self.state.lock();
         state.keys.clear();
         state.ranges.clear();
@@ -177,7 +177,7 @@ impl Cache {
     }
 
     /// The number of answers.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.state.lock().entries
     }
 

@@ -42,7 +42,7 @@ const KEYS_MAX: usize = 10_000;
 /// How often a writer looks whether the owner has given up a key.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub struct Leasing {
+pub(crate) struct Leasing {
     store: Arc<Store>,
     /// The keys of owners: the prefix, and then the key that is owned.
     owners: Namespace,
@@ -127,18 +127,18 @@ impl Drop for Writing<'_> {
 }
 
 impl Leasing {
-    pub fn new(store: Arc<Store>, prefix: String) -> Leasing {
+    pub(crate) fn new(store: Arc<Store>, prefix: String) -> Leasing {
         Leasing { store, owners: Namespace::new(prefix), state: Mutex::default() }
     }
 
     /// The range of all owners' keys, in the cluster.
-    pub fn watched(&self) -> (Bytes, Bytes) {
+    pub(crate) fn watched(&self) -> (Bytes, Bytes) {
         let (start, end) = (self.owners.key(b""), self.owners.end(b"\0"));
         (self.store.namespace.key(&start), self.store.namespace.end(&end))
     }
 
     /// Begins a session with this lease. Everything from an earlier one is forgotten.
-    pub fn begin(&self, lease: i64) {
+    pub(crate) fn begin(&self, lease: i64) {
         let mut state = self.state.lock();
         state.lease = lease;
         state.valid_until = None;
@@ -148,16 +148,16 @@ impl Leasing {
     }
 
     /// The lease of the session, or 0.
-    pub fn lease(&self) -> i64 {
+    pub(crate) fn lease(&self) -> i64 {
         self.state.lock().lease
     }
 
-    pub fn extend(&self, valid_until: Instant) {
+    pub(crate) fn extend(&self, valid_until: Instant) {
         self.state.lock().valid_until = Some(valid_until);
     }
 
     /// Somebody has changed the key of an owner.
-    pub async fn changed(&self, owners_key: &KeyValue) {
+    pub(crate) async fn changed(&self, owners_key: &KeyValue) {
         let Some(key) = self.store.namespace.strip(&owners_key.key).and_then(|key| self.owners.strip(key)) else {
             return;
         };
@@ -190,7 +190,7 @@ impl Leasing {
         }
     }
 
-    pub async fn range(&self, caller: &Caller, request: RangeRequest) -> Result<RangeResponse, Status> {
+    pub(crate) async fn range(&self, caller: &Caller, request: RangeRequest) -> Result<RangeResponse, Status> {
         let plain = RangeRequest { key: request.key.clone(), serializable: request.serializable, ..Default::default() };
         if request != plain || !caller.rights().are_anonymous() {
             return self.store.range(caller, request).await;
@@ -248,7 +248,7 @@ impl Leasing {
         Ok(value)
     }
 
-    pub async fn put(&self, caller: &Caller, request: PutRequest) -> Result<PutResponse, Status> {
+    pub(crate) async fn put(&self, caller: &Caller, request: PutRequest) -> Result<PutResponse, Status> {
         let mut response = self.write(caller, Request::RequestPut(request)).await?;
         match response.responses.pop().and_then(|answer| answer.response) {
             Some(Response::ResponsePut(put)) => Ok(PutResponse { header: response.header, ..put }),
@@ -256,7 +256,7 @@ impl Leasing {
         }
     }
 
-    pub async fn delete_range(
+    pub(crate) async fn delete_range(
         &self,
         caller: &Caller,
         request: DeleteRangeRequest,
@@ -275,7 +275,7 @@ impl Leasing {
     }
 
     /// Carries out a txn that writes, once no other proxy owns the keys.
-    pub async fn txn(&self, caller: &Caller, txn: TxnRequest) -> Result<TxnResponse, Status> {
+    pub(crate) async fn txn(&self, caller: &Caller, txn: TxnRequest) -> Result<TxnResponse, Status> {
         let mut written = Vec::new();
         collect_writes(&txn, &mut written);
         let mut writing = self.begin_writing(&written);

@@ -7,9 +7,9 @@
 //! store      the cluster's keys in the clients' namespace, and in order
 //! ```
 
-pub mod cache;
-pub mod leasing;
-pub mod session;
+pub(crate) mod cache;
+pub(crate) mod leasing;
+pub(crate) mod session;
 pub mod store;
 
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use self::store::{Store, only_reads, revision};
 use super::caller::Caller;
 use super::raw::{decode, encode};
 
-pub struct Kv {
+pub(crate) struct Kv {
     store: Arc<Store>,
     /// With `--experimental-leasing-prefix`.
     leasing: Option<Arc<Leasing>>,
@@ -36,12 +36,12 @@ pub struct Kv {
 }
 
 impl Kv {
-    pub fn new(store: Arc<Store>, leasing: Option<Arc<Leasing>>) -> Kv {
+    pub(crate) fn new(store: Arc<Store>, leasing: Option<Arc<Leasing>>) -> Kv {
         Kv { store, leasing, cache: Cache::default() }
     }
 
     /// Answers a unary call. `method` is its name, such as `Range`.
-    pub async fn answer(&self, method: &str, caller: &Caller, message: Bytes) -> Result<Bytes, Status> {
+    pub(crate) async fn answer(&self, method: &str, caller: &Caller, message: Bytes) -> Result<Bytes, Status> {
         let answer = match method {
             "Range" => self.range(caller, decode(message)?).await,
             "Put" => self.put(caller, decode(message)?).await,
@@ -55,7 +55,7 @@ impl Kv {
     }
 
     /// Authentication was enabled: requests without a user must not get answers from before.
-    pub fn users_enabled(&self) {
+    pub(crate) fn users_enabled(&self) {
         self.cache.clear();
     }
 

@@ -16,7 +16,7 @@ use super::leasing::Leasing;
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Keeps the proxy able to own keys.
-pub async fn keep(leasing: Arc<Leasing>, client: Client) {
+pub(crate) async fn keep(leasing: Arc<Leasing>, client: Client) {
     let mut reported = String::new();
     loop {
         if let Err(error) = run(&leasing, &client).await

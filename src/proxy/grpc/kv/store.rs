@@ -31,7 +31,7 @@ impl Store {
     }
 
     /// Answers must not be older than this revision.
-    pub fn oldest(&self) -> i64 {
+    pub(crate) fn oldest(&self) -> i64 {
         self.newest.as_ref().map_or(0, |newest| newest.load(Ordering::Relaxed))
     }
 
@@ -42,7 +42,7 @@ impl Store {
     }
 
     /// Learns the current revision, so that answers are not older than those before a restart of the proxy.
-    pub async fn recover(&self) {
+    pub(crate) async fn recover(&self) {
         if self.newest.is_none() {
             return;
         }
@@ -130,7 +130,7 @@ pub fn revision(header: &Option<ResponseHeader>) -> i64 {
 }
 
 /// Whether the txn changes nothing.
-pub fn only_reads(txn: &TxnRequest) -> bool {
+pub(crate) fn only_reads(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
         Some(Request::RequestRange(_)) => true,
         Some(Request::RequestTxn(txn)) => only_reads(txn),

@@ -86,7 +86,7 @@ impl Connection {
     }
 
     /// Returns when the connection is over, or when the member does not answer any more.
-    pub async fn supervise(&self) {
+    pub(crate) async fn supervise(&self) {
         let mut rounds = 0;
         loop {
             let answered = self.answered.load(Ordering::Relaxed);

@@ -19,7 +19,7 @@ use crate::grpc::raw::Raw;
 const WAITING_MAX: usize = 64;
 
 /// A stream of requests and responses. It ends when this value is dropped.
-pub struct Link {
+pub(crate) struct Link {
     pub up: UnboundedSender<Bytes>,
     /// The last item is the error with which the stream has ended.
     pub down: mpsc::Receiver<Result<Bytes, Status>>,
@@ -27,7 +27,7 @@ pub struct Link {
 
 impl Upstream {
     /// Opens a stream on the current thread's connection.
-    pub fn link(self: &Arc<Upstream>, caller: &Caller, path: &'static str) -> Link {
+    pub(crate) fn link(self: &Arc<Upstream>, caller: &Caller, path: &'static str) -> Link {
         let (up, requests) = mpsc::unbounded_channel();
         let (responses, down) = mpsc::channel(WAITING_MAX);
         let (upstream, request) = (self.clone(), caller.request(UnboundedReceiverStream::new(requests)));

@@ -59,7 +59,7 @@ pub enum Repeat {
 }
 
 /// The error of a call that has failed.
-pub struct Failure {
+pub(crate) struct Failure {
     /// For the client.
     pub status: Status,
     /// Whether a member may have carried out an earlier attempt.
@@ -99,12 +99,12 @@ impl Upstream {
         upstream
     }
 
-    pub fn endpoints(&self) -> Arc<[String]> {
+    pub(crate) fn endpoints(&self) -> Arc<[String]> {
         self.endpoints.lock().clone()
     }
 
     /// Uses these endpoints for further connections.
-    pub fn set_endpoints(&self, endpoints: Vec<String>) {
+    pub(crate) fn set_endpoints(&self, endpoints: Vec<String>) {
         *self.endpoints.lock() = endpoints.into();
     }
 
@@ -131,7 +131,7 @@ impl Upstream {
     }
 
     /// Like [`Upstream::call`], with all that is known about a failure.
-    pub async fn try_call(
+    pub(crate) async fn try_call(
         &self,
         caller: &Caller,
         path: &'static str,

@@ -17,7 +17,6 @@ use super::PATH;
 use super::merger::{Merger, StreamId};
 use super::outbox::Outbox;
 use crate::grpc::caller::Caller;
-use crate::grpc::namespace::Namespace;
 use crate::grpc::raw::{decode, encode};
 use crate::grpc::upstream::Upstream;
 use crate::grpc::upstream::fate::{Fate, for_client, is_denial};
@@ -32,7 +31,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// What a client's stream tells the hub.
-pub enum Command {
+pub(crate) enum Command {
     Open(StreamId, Arc<Outbox>),
     Request(StreamId, WatchRequest),
     CaughtUp(StreamId),
@@ -40,12 +39,7 @@ pub enum Command {
 }
 
 /// The hub ends when all clones of this handle are dropped.
-pub type Hub = UnboundedSender<Command>;
-
-/// Starts a hub on the current thread.
-pub fn start(upstream: Arc<Upstream>, caller: Caller, namespace: Namespace) -> Hub {
-    spawn(upstream, caller, Merger::new(namespace))
-}
+pub(crate) type Hub = UnboundedSender<Command>;
 
 pub(super) fn spawn(upstream: Arc<Upstream>, caller: Caller, merger: Merger) -> Hub {
     let (hub, commands) = unbounded_channel();

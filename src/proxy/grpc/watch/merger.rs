@@ -27,7 +27,7 @@ use super::outbox::{Backlog, Frame, Outbox, Shared};
 use crate::grpc::namespace::Namespace;
 
 /// The number of a client's stream.
-pub type StreamId = u64;
+pub(crate) type StreamId = u64;
 type SharedId = u64;
 
 /// The watch id in responses that are not about one watch.
@@ -115,12 +115,12 @@ impl Merger {
         std::mem::take(&mut self.requests)
     }
 
-    pub fn has_watches(&self) -> bool {
+    pub(crate) fn has_watches(&self) -> bool {
         !self.shared.is_empty()
     }
 
     /// The number of watches that the member has not created yet.
-    pub fn under_way(&self) -> usize {
+    pub(crate) fn under_way(&self) -> usize {
         self.creating.len()
     }
 
@@ -144,7 +144,7 @@ impl Merger {
         self.streams.insert(stream, Stream { outbox, watches: HashMap::new(), next_id: 0 });
     }
 
-    pub fn close(&mut self, stream: StreamId) {
+    pub(crate) fn close(&mut self, stream: StreamId) {
         let Some(closed) = self.streams.remove(&stream) else { return };
         self.asking.remove(&stream);
         for (id, place) in closed.watches {
@@ -515,7 +515,7 @@ impl Merger {
 }
 
 /// The answer to a request that created no watch.
-pub fn refusal(header: ResponseHeader, cancel_reason: String) -> WatchResponse {
+pub(crate) fn refusal(header: ResponseHeader, cancel_reason: String) -> WatchResponse {
     let (created, canceled) = (true, true);
     WatchResponse { header: Some(header), watch_id: NO_WATCH, created, canceled, cancel_reason, ..Default::default() }
 }

@@ -8,7 +8,7 @@
 //!
 //! As in the server, a client's requests are read only while it also reads its responses.
 
-pub mod hub;
+pub(crate) mod hub;
 pub mod merger;
 pub mod outbox;
 
@@ -40,7 +40,7 @@ const PATH: &str = "/etcdserverpb.Watch/Watch";
 /// Even if there are always more responses, the next request is read after this many of them.
 const RESPONSES_IN_A_ROW: u32 = 64;
 
-pub struct Watches {
+pub(crate) struct Watches {
     upstream: Arc<Upstream>,
     namespace: Namespace,
     /// By the rights of the clients, and whether they need a leader.
@@ -51,7 +51,7 @@ pub struct Watches {
 }
 
 impl Watches {
-    pub fn new(upstream: Arc<Upstream>, namespace: Namespace) -> Watches {
+    pub(crate) fn new(upstream: Arc<Upstream>, namespace: Namespace) -> Watches {
         Watches {
             upstream,
             namespace,
@@ -70,12 +70,6 @@ impl Watches {
     pub(crate) async fn admit(&self, request: Request<Streaming<Bytes>>) -> WatchStream {
         let caller = Caller::of(&request);
         self.join(&caller, may_share(&self.upstream, &caller).await, request)
-    }
-
-    /// Opens a stream without a check of its token. If it has one, it shares no watches with other streams.
-    pub fn open(&self, request: Request<Streaming<Bytes>>) -> WatchStream {
-        let caller = Caller::of(&request);
-        self.join(&caller, caller.rights().are_anonymous(), request)
     }
 
     fn join(&self, caller: &Caller, is_shared: bool, request: Request<Streaming<Bytes>>) -> WatchStream {
@@ -103,7 +97,7 @@ impl Watches {
 }
 
 /// One client's stream. It stays open after the client's last request, as in etcd.
-pub struct WatchStream {
+pub(crate) struct WatchStream {
     id: StreamId,
     hub: Hub,
     outbox: Arc<Outbox>,
@@ -190,7 +184,7 @@ impl Drop for WatchStream {
 
 /// Encodes frames, and leaves requests as bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct WatchCodec;
+pub(crate) struct WatchCodec;
 
 impl Codec for WatchCodec {
     type Encode = Frame;

@@ -128,7 +128,7 @@ impl Outbox {
     }
 
     /// Adds these responses, or none of them if they do not fit.
-    pub fn offer(&self, frames: &[Frame]) -> bool {
+    pub(crate) fn offer(&self, frames: &[Frame]) -> bool {
         let mut state = self.state.lock();
         let bytes: usize = frames.iter().map(Frame::len).sum();
         let has_room = state.frames.is_empty() || state.bytes + bytes <= CLIENT_BYTES_MAX;
@@ -163,7 +163,7 @@ impl Outbox {
     }
 
     /// Whether the client's next request can be read. If not, the client's task is woken when it can.
-    pub fn may_request(&self) -> bool {
+    pub(crate) fn may_request(&self) -> bool {
         self.state.lock().requests < REQUESTS_MAX
     }
 
@@ -173,7 +173,7 @@ impl Outbox {
     }
 
     /// The hub has taken a request.
-    pub fn request_taken(&self) {
+    pub(crate) fn request_taken(&self) {
         let mut state = self.state.lock();
         if state.requests == REQUESTS_MAX {
             state.wake();

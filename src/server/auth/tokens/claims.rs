@@ -60,11 +60,11 @@ impl Claims {
         })
     }
 
-    pub fn is_expired(&self, now_s: i64) -> bool {
+    pub(crate) fn is_expired(&self, now_s: i64) -> bool {
         self.expires_s.is_some_and(|expires_s| now_s >= expires_s)
     }
 
-    pub fn has_begun(&self, now_s: i64) -> bool {
+    pub(crate) fn has_begun(&self, now_s: i64) -> bool {
         self.begins_s.is_none_or(|begins_s| now_s >= begins_s)
     }
 

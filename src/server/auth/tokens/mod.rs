@@ -11,7 +11,7 @@
 //! Tokens and keys are secret: no error, log line or `Debug` output here contains one.
 
 pub mod claims;
-pub mod jwt;
+pub(crate) mod jwt;
 mod settings;
 mod signature;
 mod simple;

@@ -94,7 +94,7 @@ pub(super) fn value(field: &Field, value: &WireValue<'_>, out: &mut Vec<u8>) -> 
 }
 
 /// Appends a string as Go's `encoding/json` writes it, with escapes that make the JSON safe in HTML.
-pub fn string(text: &str, out: &mut Vec<u8>) {
+pub(crate) fn string(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
     for c in text.chars() {
         match c {

@@ -19,7 +19,7 @@ use crate::telemetry::metrics::Metrics;
 
 const KIND: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-pub fn router(node: Arc<Node>, transport: Transport) -> Router {
+pub(crate) fn router(node: Arc<Node>, transport: Transport) -> Router {
     Router::new().route("/metrics", any(page)).with_state((node, transport))
 }
 
@@ -46,7 +46,7 @@ async fn page(State((node, transport)): State<(Arc<Node>, Transport)>, asked: He
 
 impl Metrics {
     /// The page `/metrics` of a member, in Prometheus' text format.
-    pub fn page(&self, node: &Node, transport: &Transport) -> Vec<u8> {
+    pub(crate) fn page(&self, node: &Node, transport: &Transport) -> Vec<u8> {
         let peers = page::peers(&format!("{:x}", node.member_id), &transport.reports());
         let roles = page::roles(node, transport);
         self.page_with(

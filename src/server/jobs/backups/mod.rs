@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use lockstep_core::interop::ReadAt;
-pub use lockstep_core::interop::backup::Backup;
+pub(crate) use lockstep_core::interop::backup::Backup;
 use lockstep_core::interop::backup::{self, expired};
 use lockstep_host::os::backup_dir::{list, newest_of};
 use lockstep_host::os::disk::free_bytes;
@@ -78,7 +78,7 @@ pub struct Schedule {
 
 /// Why no backup was taken.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub(crate) enum Error {
     #[error("this member does not lead the cluster: ask its leader{}", at(.0))]
     NotLeader(Vec<String>),
     #[error("another backup is being taken in {}", .0.display())]
@@ -99,7 +99,7 @@ pub enum Error {
 }
 
 /// Takes the backups of one member.
-pub struct Backups {
+pub(crate) struct Backups {
     node: Arc<Node>,
     schedule: Schedule,
     /// The time at which the last attempt failed. `None` if it succeeded, or if this process has not tried yet.
@@ -114,7 +114,7 @@ pub struct Backups {
 }
 
 impl Backups {
-    pub fn new(node: Arc<Node>, schedule: Schedule) -> Backups {
+    pub(crate) fn new(node: Arc<Node>, schedule: Schedule) -> Backups {
         let watchdog = Arc::new(Watchdog::new(schedule.interval.saturating_mul(10).min(MAX_HANG)));
         let request_threads = Arc::new(Semaphore::new(REQUEST_THREADS));
         Backups {
@@ -128,17 +128,17 @@ impl Backups {
         }
     }
 
-    pub fn interval(&self) -> Duration {
+    pub(crate) fn interval(&self) -> Duration {
         self.schedule.interval
     }
 
     /// Whether the last attempt of this process to take a backup has failed.
-    pub fn is_failing(&self) -> bool {
+    pub(crate) fn is_failing(&self) -> bool {
         self.failed.lock().is_some()
     }
 
     /// Takes a backup whenever one is due. Runs until the member stops.
-    pub async fn run(self: Arc<Backups>) {
+    pub(crate) async fn run(self: Arc<Backups>) {
         let mut stopping = self.node.watch_stopping();
         let Schedule { dir, interval, retention } = &self.schedule;
         info!("backup-dir" = %dir.display(), ?interval, ?retention, "enabled scheduled backups");
@@ -210,7 +210,7 @@ impl Backups {
     }
 
     /// The backups of this cluster in this member's folder, each with its size in bytes, oldest first.
-    pub fn list(&self) -> Result<Vec<(Backup, u64)>, Error> {
+    pub(crate) fn list(&self) -> Result<Vec<(Backup, u64)>, Error> {
         let dir = &self.schedule.dir;
         self.taken.lock().retain(|(backup, _)| dir.join(backup.to_string()).try_exists().unwrap_or(true));
         let mut found = match shares::unless_unsupported(list(dir)) {
@@ -227,7 +227,7 @@ impl Backups {
     }
 
     /// Takes a backup on request, even if none is due. Blocks until the backup is complete.
-    pub fn take_on_request(&self) -> Result<(Backup, u64), Error> {
+    pub(crate) fn take_on_request(&self) -> Result<(Backup, u64), Error> {
         self.check_leads()?;
         let Some(mut asked) = self.asked.try_lock() else { return Err(Error::Busy(self.schedule.dir.clone())) };
         let interval = self.schedule.interval.min(MAX_ASK_INTERVAL);

@@ -64,12 +64,12 @@ use crate::node::Node;
 
 /// The machine's monotonic clock, in milliseconds since the process started.
 #[derive(Clone, Copy, Debug)]
-pub struct RealClock {
+pub(crate) struct RealClock {
     start: StdInstant,
 }
 
 impl RealClock {
-    pub fn start() -> RealClock {
+    pub(crate) fn start() -> RealClock {
         RealClock { start: StdInstant::now() }
     }
 
@@ -93,7 +93,7 @@ pub type Fatal = Arc<dyn Fn(String) + Send + Sync>;
 
 /// The intervals of the member's periodic work.
 #[derive(Clone, Copy, Debug)]
-pub struct Pace {
+pub(crate) struct Pace {
     pub tick: Duration,
     /// How long a change waits for a commit of the store, unless its batch is small and may wait longer.
     pub commit: Duration,
@@ -103,7 +103,7 @@ pub struct Pace {
 
 /// Sends inputs to consensus and to the apply thread. Sending never blocks, and clones are cheap.
 #[derive(Clone)]
-pub struct Mailbox {
+pub(crate) struct Mailbox {
     consensus: Sender<ToConsensus>,
     steps: Arc<Steps<Machine>>,
     apply: Sender<ToApply>,
@@ -112,9 +112,9 @@ pub struct Mailbox {
 }
 
 /// The receiving end of a [`Mailbox`]'s channel to the apply thread. [`MemberThreads::start`] gives it to that thread.
-pub struct Inbox(Receiver<ToApply>);
+pub(crate) struct Inbox(Receiver<ToApply>);
 
-pub fn mailbox() -> (Mailbox, Inbox) {
+pub(crate) fn mailbox() -> (Mailbox, Inbox) {
     let (to_consensus, consensus) = queue();
     let (to_apply, apply) = queue();
     let steps = Arc::new(Steps::new(consensus));
@@ -123,7 +123,7 @@ pub fn mailbox() -> (Mailbox, Inbox) {
 
 impl Mailbox {
     /// Sends an input to the consensus thread. After the member has stopped, the input is dropped.
-    pub fn consensus(&self, input: Input) {
+    pub(crate) fn consensus(&self, input: Input) {
         self.consensus.send(ToConsensus::Input(input));
     }
 
@@ -135,17 +135,17 @@ impl Mailbox {
         self.arriving.lock().insert(from);
     }
 
-    pub fn snapshot(&self, received: Received) {
+    pub(crate) fn snapshot(&self, received: Received) {
         self.consensus.send(ToConsensus::Snapshot(received));
     }
 
-    pub fn inputs(&self, inputs: Vec<Input>) {
+    pub(crate) fn inputs(&self, inputs: Vec<Input>) {
         self.consensus.send(ToConsensus::Batch(inputs.into_iter().map(ToConsensus::Input).collect()));
     }
 
     /// Like [`Mailbox::inputs`], but the calling thread may do the step. So it must not hold a lock of the node or of
     /// the transport.
-    pub fn step(&self, inputs: Vec<Input>) {
+    pub(crate) fn step(&self, inputs: Vec<Input>) {
         self.step_with(ToConsensus::Batch(inputs.into_iter().map(ToConsensus::Input).collect()));
     }
 
@@ -156,13 +156,13 @@ impl Mailbox {
 
     /// Sends the apply thread an input that does not come from the log, for example a request to defragment the
     /// store.
-    pub fn apply(&self, input: ApplyInput) {
+    pub(crate) fn apply(&self, input: ApplyInput) {
         self.apply.send(ToApply::Input(input));
     }
 }
 
 /// The running threads of a member.
-pub struct MemberThreads {
+pub(crate) struct MemberThreads {
     mailbox: Mailbox,
     apply: JoinHandle<()>,
     threads: Vec<JoinHandle<()>>,
@@ -172,7 +172,7 @@ pub struct MemberThreads {
 }
 
 impl MemberThreads {
-    pub fn start(
+    pub(crate) fn start(
         stages: Stages,
         inbox: Inbox,
         node: Arc<Node>,
@@ -218,7 +218,7 @@ impl MemberThreads {
 
     /// Stops the threads, and waits until all have ended. Consensus stops first. The log, apply and backend
     /// threads stop when they have finished the work that is in their queues.
-    pub fn stop(self) {
+    pub(crate) fn stop(self) {
         if let Some(machine) = self.mailbox.steps.stop() {
             machine.stop();
         } else {

@@ -39,7 +39,7 @@ const MAX_CLIENT_VERSION_BYTES: usize = 16;
 
 /// The metrics of one gRPC method.
 #[derive(Clone)]
-pub struct MethodMetrics {
+pub(crate) struct MethodMetrics {
     pub path: &'static str,
     /// The values of the labels `grpc_type`, `grpc_service` and `grpc_method`.
     labels: [&'static str; 3],
@@ -52,13 +52,13 @@ pub struct MethodMetrics {
 }
 
 impl MethodMetrics {
-    pub fn is_unary(&self) -> bool {
+    pub(crate) fn is_unary(&self) -> bool {
         self.labels[0] == UNARY
     }
 }
 
 impl Calls {
-    pub fn new(make: &mut Maker) -> Calls {
+    pub(crate) fn new(make: &mut Maker) -> Calls {
         let labels = ["grpc_type", "grpc_service", "grpc_method"];
         let vec = |name: &str, help: &str, labels: &[&str]| {
             IntCounterVec::new(Opts::new(name, help), labels).expect("the name is well-formed")
@@ -110,13 +110,13 @@ impl Calls {
     }
 
     /// Adds the latency histograms of all methods to `registry`.
-    pub fn register_handling(&self, registry: &Registry) {
+    pub(crate) fn register_handling(&self, registry: &Registry) {
         // An error means that an earlier call has already registered the histograms.
         let _ = registry.register(Box::new(self.handling.clone()));
         self.has_handling.store(true, Ordering::Relaxed);
     }
 
-    pub fn method(&self, path: &str) -> Option<&MethodMetrics> {
+    pub(crate) fn method(&self, path: &str) -> Option<&MethodMetrics> {
         self.id(path).map(|id| self.get(id))
     }
 
@@ -134,7 +134,7 @@ impl Calls {
     }
 
     /// Records the end of a call.
-    pub fn handled(&self, of: &MethodMetrics, code: tonic::Code, seconds: f64) {
+    pub(crate) fn handled(&self, of: &MethodMetrics, code: tonic::Code, seconds: f64) {
         if self.has_handling.load(Ordering::Relaxed) {
             of.handling.observe(seconds);
         }
@@ -149,7 +149,7 @@ impl Calls {
     }
 
     /// Records the start of a call, with the version that the client sent.
-    pub fn requested(&self, of: &MethodMetrics, version: Option<&str>) {
+    pub(crate) fn requested(&self, of: &MethodMetrics, version: Option<&str>) {
         let version = version.unwrap_or("unknown");
         let is_stream = !of.is_unary();
         let count = |client: &ClientMetrics| if is_stream { client.stream.inc() } else { client.unary.inc() };

@@ -8,26 +8,26 @@ use prometheus::{
 
 /// Makes metrics and registers them.
 #[derive(Default)]
-pub struct Maker(Registry);
+pub(crate) struct Maker(Registry);
 
 impl Maker {
-    pub fn register(&mut self, collector: impl Collector + 'static) {
+    pub(crate) fn register(&mut self, collector: impl Collector + 'static) {
         self.0.register(Box::new(collector)).expect("each name is registered once");
     }
 
-    pub fn counter(&mut self, name: &str, help: &str) -> IntCounter {
+    pub(crate) fn counter(&mut self, name: &str, help: &str) -> IntCounter {
         let counter = IntCounter::new(name, help).expect("the name is well-formed");
         self.register(counter.clone());
         counter
     }
 
-    pub fn counters(&mut self, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
+    pub(crate) fn counters(&mut self, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
         let counters = IntCounterVec::new(Opts::new(name, help), labels).expect("the name is well-formed");
         self.register(counters.clone());
         counters
     }
 
-    pub fn gauges(&mut self, name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
+    pub(crate) fn gauges(&mut self, name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
         let gauges = IntGaugeVec::new(Opts::new(name, help), labels).expect("the name is well-formed");
         self.register(gauges.clone());
         gauges
@@ -35,7 +35,13 @@ impl Maker {
 
     /// `buckets` is the upper bound of the first bucket, and the number of buckets. Each further bound is twice the
     /// previous one.
-    pub fn histograms(&mut self, name: &str, help: &str, labels: &[&str], buckets: (f64, usize)) -> HistogramVec {
+    pub(crate) fn histograms(
+        &mut self,
+        name: &str,
+        help: &str,
+        labels: &[&str],
+        buckets: (f64, usize),
+    ) -> HistogramVec {
         let buckets = exponential_buckets(buckets.0, 2.0, buckets.1).expect("the buckets are well-formed");
         let histograms = HistogramVec::new(HistogramOpts::new(name, help).buckets(buckets), labels);
         let histograms = histograms.expect("the name is well-formed");
@@ -43,13 +49,13 @@ impl Maker {
         histograms
     }
 
-    pub fn gauge(&mut self, name: &str, help: &str) -> IntGauge {
+    pub(crate) fn gauge(&mut self, name: &str, help: &str) -> IntGauge {
         let gauge = IntGauge::new(name, help).expect("the name is well-formed");
         self.register(gauge.clone());
         gauge
     }
 
-    pub fn histogram(&mut self, name: &str, help: &str, buckets: (f64, usize)) -> Histogram {
+    pub(crate) fn histogram(&mut self, name: &str, help: &str, buckets: (f64, usize)) -> Histogram {
         let buckets = exponential_buckets(buckets.0, 2.0, buckets.1).expect("the buckets are well-formed");
         let histogram = Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets));
         let histogram = histogram.expect("the name is well-formed");
@@ -57,7 +63,7 @@ impl Maker {
         histogram
     }
 
-    pub fn finish(self) -> Registry {
+    pub(crate) fn finish(self) -> Registry {
         self.0
     }
 }

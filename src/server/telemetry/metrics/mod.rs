@@ -6,7 +6,7 @@
 //! server updates metrics; the core does not use them.
 
 mod always_zero;
-pub mod calls;
+pub(crate) mod calls;
 mod maker;
 pub(crate) mod process;
 pub mod requests;
@@ -364,19 +364,19 @@ metrics! {
 
 impl Metrics {
     /// Adds the histograms that are exported only with `--metrics extensive`.
-    pub fn enable_extensive(&self) {
+    pub(crate) fn enable_extensive(&self) {
         self.calls.register_handling(&self.registry);
     }
 
     /// Records the result of one check on the page `/livez` or `/readyz`.
-    pub fn health_checked(&self, page: &str, check: &str, is_ok: bool) {
+    pub(crate) fn health_checked(&self, page: &str, check: &str, is_ok: bool) {
         let status = if is_ok { "success" } else { "error" };
         self.health_check_results.with_label_values(&[page, check]).set(is_ok.into());
         self.health_checks.with_label_values(&[page, check, status]).inc();
     }
 
     /// Records how long the commit of a batch to the store took.
-    pub fn backend_committed(&self, took: Duration) {
+    pub(crate) fn backend_committed(&self, took: Duration) {
         self.backend_commit_seconds.observe(took.as_secs_f64());
         self.backend_write_seconds.observe(took.as_secs_f64());
     }
@@ -395,12 +395,12 @@ impl Metrics {
         }
     }
 
-    pub fn ranged(&self) {
+    pub(crate) fn ranged(&self) {
         self.ranges.inc();
         self.debug_ranges.inc();
     }
 
-    pub fn leases_changed(&self, changes: &[LeaseChange]) {
+    pub(crate) fn leases_changed(&self, changes: &[LeaseChange]) {
         for change in changes {
             if let LeaseChange::Granted { ttl_s, .. } = change {
                 self.lease_ttls.observe(*ttl_s as f64);
@@ -409,7 +409,7 @@ impl Metrics {
     }
 
     /// Records how long one step of a compaction took. The apply thread applied no entries in this time.
-    pub fn compaction_paused(&self, took: Duration) {
+    pub(crate) fn compaction_paused(&self, took: Duration) {
         self.compaction_pause_millis.observe(took.as_millis() as f64);
         self.index_compaction_pause_millis.observe(took.as_millis() as f64);
     }
@@ -419,13 +419,13 @@ impl Metrics {
         self.compacted_last.set(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64);
     }
 
-    pub fn learner_promoted(&self) {
+    pub(crate) fn learner_promoted(&self) {
         self.learner_promotions.inc();
     }
 
     /// `reason` becomes the value of a label, and each new value creates a series that is never removed. So
     /// `reason` must be one of the fixed error texts.
-    pub fn learner_not_promoted(&self, reason: &'static str) {
+    pub(crate) fn learner_not_promoted(&self, reason: &'static str) {
         self.learner_promotions_failed.with_label_values(&[reason]).inc();
     }
 

@@ -17,7 +17,7 @@ use super::maker::Maker;
 
 /// The type of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Op {
+pub(crate) enum Op {
     Range,
     ReadonlyTxn,
     Put,
@@ -79,21 +79,21 @@ impl Requests {
     }
 
     /// Records how long it took to answer a request, with a result or an error.
-    pub fn served(&self, op: Op, success: bool, began: Instant) {
+    pub(crate) fn served(&self, op: Op, success: bool, began: Instant) {
         let series = self.whole_by_op[op as usize][usize::from(success)]
             .get_or_init(|| self.whole.with_label_values(&[op.name(), label(success)]));
         series.observe(began.elapsed().as_secs_f64());
     }
 
     /// Records how long it took to read a range of keys from a view.
-    pub fn ranged(&self, success: bool, began: Instant) {
+    pub(crate) fn ranged(&self, success: bool, began: Instant) {
         let series = self.ranges_by_success[usize::from(success)]
             .get_or_init(|| self.ranges.with_label_values(&[label(success)]));
         series.observe(began.elapsed().as_secs_f64());
     }
 
     /// The histograms of the time that it takes to apply a request, one for each type.
-    pub fn apply_histograms(&self) -> Vec<MetricFamily> {
+    pub(crate) fn apply_histograms(&self) -> Vec<MetricFamily> {
         self.applied.collect()
     }
 
@@ -135,7 +135,7 @@ fn op_of<E>(result: Result<&Response, E>) -> Option<Op> {
 }
 
 impl Op {
-    pub fn of(request: &InternalRaftRequest) -> Op {
+    pub(crate) fn of(request: &InternalRaftRequest) -> Op {
         match request {
             InternalRaftRequest { put: Some(_), .. } => Op::Put,
             InternalRaftRequest { txn: Some(_), .. } => Op::Txn,

@@ -28,12 +28,12 @@ tokio::task_local! {
 }
 
 /// The span of the call that the current task serves; `None` if it is not recorded.
-pub fn current() -> Option<Parent> {
+pub(crate) fn current() -> Option<Parent> {
     CALL.try_with(Parent::clone).ok()
 }
 
 /// Makes the current call known to a future that another task will run.
-pub fn carry<F: Future>(future: F) -> impl Future<Output = F::Output> {
+pub(crate) fn carry<F: Future>(future: F) -> impl Future<Output = F::Output> {
     match current() {
         Some(call) => Either::Left(CALL.scope(call, future)),
         None => Either::Right(future),
@@ -42,7 +42,7 @@ pub fn carry<F: Future>(future: F) -> impl Future<Output = F::Output> {
 
 /// The address at which a connection was accepted. It is an attribute of the connection's calls.
 #[derive(Clone)]
-pub struct LocalAddress(Arc<[Attribute]>);
+pub(crate) struct LocalAddress(Arc<[Attribute]>);
 
 impl LocalAddress {
     pub(crate) fn of_socket(stream: &Stream) -> Option<LocalAddress> {

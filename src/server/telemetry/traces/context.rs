@@ -12,7 +12,7 @@ pub struct TraceParent {
 }
 
 /// The client has sampled the trace, so this server records its part of it.
-pub const SAMPLED: u8 = 0x1;
+pub(crate) const SAMPLED: u8 = 0x1;
 /// The flags that the specification defines: `SAMPLED`, and whether the trace id is random.
 const KNOWN_FLAGS: u8 = 0x3;
 
@@ -40,7 +40,7 @@ impl TraceParent {
         is_valid.then_some(TraceParent { flags: parent.flags & KNOWN_FLAGS, ..parent })
     }
 
-    pub fn is_sampled(&self) -> bool {
+    pub(crate) fn is_sampled(&self) -> bool {
         self.flags & SAMPLED != 0
     }
 }

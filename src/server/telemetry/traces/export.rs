@@ -85,7 +85,7 @@ impl Queue {
 }
 
 /// A handle to the thread that sends spans. The thread ends when the handle is dropped.
-pub struct Exporter {
+pub(crate) struct Exporter {
     stop: oneshot::Sender<()>,
     ended: oneshot::Receiver<()>,
 }
@@ -116,7 +116,7 @@ impl Exporter {
     }
 
     /// Sends the remaining spans, for at most [`FINISH_LIMIT`].
-    pub async fn finish(self) {
+    pub(crate) async fn finish(self) {
         let _ = self.stop.send(());
         let _ = self.ended.await;
     }

@@ -90,12 +90,12 @@ pub struct SpanRecord {
     pub flags: u32,
 }
 
-pub const INTERNAL: i32 = 1;
+pub(crate) const INTERNAL: i32 = 1;
 pub const SERVER: i32 = 2;
 /// The flag [`REMOTE_PARENT`] is valid.
-pub const KNOWS_PARENT: u32 = 0x100;
+pub(crate) const KNOWS_PARENT: u32 = 0x100;
 /// The parent is a span of another process.
-pub const REMOTE_PARENT: u32 = 0x200;
+pub(crate) const REMOTE_PARENT: u32 = 0x200;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Event {

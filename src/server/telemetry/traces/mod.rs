@@ -17,11 +17,11 @@
 //! years. They do not tell how many spans they have dropped, which is a metric here. And little is missing without
 //! them, because a gRPC client is there already: the messages in `messages.rs` and a queue.
 
-pub mod calls;
+pub(crate) mod calls;
 pub mod context;
 mod export;
 pub mod messages;
-pub mod passage;
+pub(crate) mod passage;
 pub mod requests;
 
 use std::hash::{BuildHasher, RandomState};
@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-pub use self::export::Exporter;
+pub(crate) use self::export::Exporter;
 use self::export::Queue;
 use self::messages::{Attribute, Event, SpanRecord, Value};
 use self::passage::Passages;
@@ -46,7 +46,7 @@ pub struct Settings {
     pub sampling_rate: u64,
 }
 
-pub const MAX_SAMPLING_RATE: u64 = 1_000_000;
+pub(crate) const MAX_SAMPLING_RATE: u64 = 1_000_000;
 
 /// Records the spans of one member.
 pub(crate) struct Tracer {
@@ -130,13 +130,13 @@ impl Trace {
 
 /// A span to which others can be added.
 #[derive(Clone)]
-pub struct Parent {
+pub(crate) struct Parent {
     trace: Arc<Trace>,
     span_id: [u8; 8],
 }
 
 impl Parent {
-    pub fn begin(&self, name: &str) -> Span {
+    pub(crate) fn begin(&self, name: &str) -> Span {
         self.begin_at(name, Instant::now())
     }
 

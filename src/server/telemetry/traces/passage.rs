@@ -79,7 +79,7 @@ impl Passages {
 }
 
 /// A recorded proposal that waits for its answer.
-pub struct Proposal {
+pub(crate) struct Proposal {
     span: Span,
     id: u64,
     sent: Instant,
@@ -87,14 +87,14 @@ pub struct Proposal {
 
 impl Proposal {
     /// Must be called before the member's threads receive the proposal.
-    pub fn send(mut span: Span, id: u64) -> Proposal {
+    pub(crate) fn send(mut span: Span, id: u64) -> Proposal {
         span.event("Send raft proposal", Vec::new());
         span.here.trace.tracer.passages.0.lock().insert(id, Passage::default());
         Proposal { span, id, sent: Instant::now() }
     }
 
     /// Records the answer. `lost` is the error of a proposal whose result is unknown.
-    pub fn end(mut self, lost: Option<&EtcdError>) {
+    pub(crate) fn end(mut self, lost: Option<&EtcdError>) {
         match lost {
             None => self.span.event("Receive raft result", Vec::new()),
             Some(error) => {

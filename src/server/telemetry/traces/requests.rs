@@ -19,12 +19,12 @@ pub fn range(name: &str, request: &RangeRequest) -> Option<Span> {
     Some(span)
 }
 
-pub fn readonly_txn(request: &TxnRequest) -> Option<Span> {
+pub(crate) fn readonly_txn(request: &TxnRequest) -> Option<Span> {
     Some(txn(&current()?, request, true))
 }
 
 /// The span of a request that goes through the log.
-pub fn proposal(request: &InternalRaftRequest) -> Option<Span> {
+pub(crate) fn proposal(request: &InternalRaftRequest) -> Option<Span> {
     let call = current()?;
     if let Some(put) = &request.put {
         let mut span = call.begin("put");
@@ -62,7 +62,7 @@ pub fn proposal(request: &InternalRaftRequest) -> Option<Span> {
 }
 
 /// The spans of keep-alives that are answered together. `call` is the span of their stream.
-pub fn renewals(call: Option<&Parent>, leases: &[i64]) -> Vec<Span> {
+pub(crate) fn renewals(call: Option<&Parent>, leases: &[i64]) -> Vec<Span> {
     let renewal = |call: &Parent, lease: i64| {
         let mut span = call.begin("lease_renew");
         span.set("id", lease);

@@ -5,12 +5,12 @@ use lockstep_host::golang::json_string;
 use serde_json::Value;
 
 /// The role that allows everything. It always exists, and cannot be changed.
-pub const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 /// The role of requests without a user.
-pub const GUEST: &str = "guest";
+pub(crate) const GUEST: &str = "guest";
 
 /// `None` is a list that was never assigned. Go prints it as `null`, and takes it for another value than an empty list.
-pub type List = Option<Vec<String>>;
+pub(crate) type List = Option<Vec<String>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
@@ -38,7 +38,7 @@ pub struct Permissions {
 }
 
 /// Why a change is refused.
-pub type Conflict = String;
+pub(crate) type Conflict = String;
 
 impl User {
     /// Reads the JSON of a user as Go does. `None` if a field has the wrong type.
@@ -68,7 +68,7 @@ impl User {
         out + "}"
     }
 
-    pub fn has_role(&self, name: &str) -> bool {
+    pub(crate) fn has_role(&self, name: &str) -> bool {
         items(&self.roles).iter().any(|role| role == name)
     }
 
@@ -104,7 +104,7 @@ impl Role {
     }
 
     /// The role that guests get when users are enabled, unless there is one.
-    pub fn guest() -> Role {
+    pub(crate) fn guest() -> Role {
         Role { name: GUEST.to_owned(), ..Role::root() }
     }
 
@@ -132,7 +132,7 @@ impl Role {
     }
 
     /// Whether a request wants to change the role's permissions, and not to create the role.
-    pub fn is_change(&self) -> bool {
+    pub(crate) fn is_change(&self) -> bool {
         [&self.grant, &self.revoke].into_iter().flatten().any(|permissions| !permissions.is_empty())
     }
 

@@ -25,12 +25,12 @@ use lockstep_proto::mvccpb::KeyValue;
 use tonic::Status;
 
 use self::layout::Layout;
-pub use self::watch::EventStream;
+pub(crate) use self::watch::EventStream;
 use crate::api::kv::Kv;
 use crate::node::Node;
 
 /// The keys of the v2 API in the v3 store.
-pub struct V3Keys {
+pub(crate) struct V3Keys {
     node: Arc<Node>,
     kv: Arc<Kv>,
     layout: Layout,
@@ -39,7 +39,7 @@ pub struct V3Keys {
 
 impl V3Keys {
     /// All keys begin with `prefix` and a slash.
-    pub fn new(node: Arc<Node>, kv: Arc<Kv>, prefix: &str) -> V3Keys {
+    pub(crate) fn new(node: Arc<Node>, kv: Arc<Kv>, prefix: &str) -> V3Keys {
         V3Keys { node, kv, layout: Layout::new(prefix), started: Instant::now() }
     }
 }

@@ -21,7 +21,12 @@ impl V3Keys {
     /// for the memory of the answer.
     ///
     /// `is_newest` asks for all changes that were complete before.
-    pub async fn read(&self, path: &[u8], is_recursive: bool, is_newest: bool) -> Result<(Found, Permit), Error> {
+    pub(crate) async fn read(
+        &self,
+        path: &[u8],
+        is_recursive: bool,
+        is_newest: bool,
+    ) -> Result<(Found, Permit), Error> {
         let (key, range_end) = self.layout.all();
         let area = RangeRequest { key, range_end, serializable: !is_newest, ..RangeRequest::default() };
         let (reader, view) = self.kv.permitted_view(&area).await.map_err(refused)?;

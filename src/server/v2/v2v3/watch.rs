@@ -21,11 +21,11 @@ use crate::connection::limits::Account;
 use crate::node::v2::{Lost, Wanted};
 
 /// The events of one watcher. Dropping this value ends the watch.
-pub type EventStream = BoxStream<'static, Result<Arc<Event>, Lost>>;
+pub(crate) type EventStream = BoxStream<'static, Result<Arc<Event>, Lost>>;
 
 impl V3Keys {
     /// Begins a watch. Returns the tree's index, and the events from the wanted index on.
-    pub async fn watch(&self, wanted: Wanted, account: Option<Account>) -> Result<(u64, EventStream), Error> {
+    pub(crate) async fn watch(&self, wanted: Wanted, account: Option<Account>) -> Result<(u64, EventStream), Error> {
         // 0 asks for the next change. Otherwise, a revision is by one higher than its index.
         let start_revision = if wanted.since == 0 { 0 } else { (wanted.since as i64).saturating_add(1) };
         let compacted = self.node.compact_revision();

@@ -30,7 +30,7 @@ const MOST_NAMES: usize = 65;
 
 impl V3Keys {
     /// Carries out a write.
-    pub async fn write(&self, request: V2Request) -> Result<Arc<Event>, Error> {
+    pub(crate) async fn write(&self, request: V2Request) -> Result<Arc<Event>, Error> {
         let compares = request.prev_index > 0 || !request.prev_value.is_empty();
         let action = match (&*request.method, request.prev_exist) {
             ("DELETE", _) if compares => Action::CompareAndDelete,

@@ -155,7 +155,7 @@ impl Consensus {
     }
 
     /// The transfer that this member has begun of its own accord since the last call.
-    pub fn take_yielded(&mut self) -> Option<Yielded> {
+    pub(crate) fn take_yielded(&mut self) -> Option<Yielded> {
         self.handover.news.take()
     }
 

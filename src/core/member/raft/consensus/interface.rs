@@ -161,7 +161,7 @@ pub struct Persist {
 
 impl Persist {
     /// Appends the data to the log. The data is durable after the next sync of the log.
-    pub fn append_to(&self, wal: &mut Wal) -> Result<(), wal::Error> {
+    pub(crate) fn append_to(&self, wal: &mut Wal) -> Result<(), wal::Error> {
         if let Some(mark) = self.snapshot {
             wal.append_snapshot(mark)?;
         }

@@ -266,7 +266,7 @@ impl Consensus {
 
     /// Sets the sizes of the log's entries, as boot has found them. Each item is a chunk of consecutive entries: the
     /// index of its last entry, and its size in bytes.
-    pub fn learn_log_sizes(&mut self, chunks: impl IntoIterator<Item = (u64, u64)>) {
+    pub(crate) fn learn_log_sizes(&mut self, chunks: impl IntoIterator<Item = (u64, u64)>) {
         self.node.mut_store().learn_sizes(chunks);
     }
 
@@ -277,7 +277,7 @@ impl Consensus {
     }
 
     /// Tells consensus which learners are replicas. Call this before each tick.
-    pub fn set_replicas(&mut self, replicas: Vec<u64>) {
+    pub(crate) fn set_replicas(&mut self, replicas: Vec<u64>) {
         self.replicas = replicas;
     }
 
@@ -337,7 +337,7 @@ impl Consensus {
     }
 
     /// The term of a log entry; `None` if the entry is released or beyond the end of the log.
-    pub fn term_at(&self, index: u64) -> Option<u64> {
+    pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
         self.node.raft.raft_log.term(index).ok()
     }
 

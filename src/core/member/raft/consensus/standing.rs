@@ -124,7 +124,7 @@ impl Consensus {
     }
 
     /// Tells consensus that the store has begun a commit. [`Input::StoreDurable`](super::Input) ends it.
-    pub fn store_commits(&mut self) {
+    pub(crate) fn store_commits(&mut self) {
         self.store_commits = true;
     }
 
