@@ -15,7 +15,7 @@
 //! ports     Clock, Network, Disk, Dice, Bucket: a member's interfaces to its environment
 //! ```
 //!
-//! Every module may use [`calendar`] for dates, [`base64`], [`text`], [`bit_flip`], and three modules for the
+//! Every module may use [`calendar`] for dates, [`base64`], [`encoding`], [`bit_flip`], and three modules for the
 //! simulator:
 //! [`mod@mutation`], [`marks`] and `tunable`. Without the feature `simulation`, no mutation is compiled in.
 //!
@@ -48,11 +48,11 @@ pub mod marks;
 pub mod base64;
 pub mod bit_flip;
 pub mod calendar;
+pub mod encoding;
 pub mod interop;
 pub mod member;
 pub mod mvcc;
 pub mod ports;
-pub mod text;
 pub mod tunable;
 pub mod wal;
 

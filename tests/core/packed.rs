@@ -69,7 +69,6 @@ impl Open {
 
     fn packed(ops: &[Op]) -> Open {
         let mut open = Open::on(MemDisk::new());
-        open.store.set_packing(true);
         open.run(ops).expect("the disk works");
         open
     }
@@ -148,15 +147,12 @@ fn a_resumed_transfer_sends_only_the_rest_and_refuses_another_history() {
 #[test]
 fn a_crash_after_any_operation_keeps_a_whole_commit() {
     let mut old = Open::on(MemDisk::new());
+    old.store.set_packing(false);
     old.run(&[objects(0, 5), Op::Commit, Op::Defragment, Op::Defragment]).expect("the disk works");
     let small = Op::Put { first: 100, count: 300, bytes: 300, is_random: true };
     let changes = [objects(0, 20), small, objects(0, 15), Op::Compact, Op::Delete(1), secrets(0, 30)];
     let ops = [changes.map(|op| [op, Op::Commit]).as_flattened(), &[Op::Defragment; 5]].concat();
-    let start = || {
-        let mut open = Open::on(old.disk.fork());
-        open.store.set_packing(true);
-        open
-    };
+    let start = || Open::on(old.disk.fork());
     let (mut whole, mut commits) = (start(), vec![Vec::new(), rows(&old.store.view())]);
     for op in changes {
         whole.run(&[op, Op::Commit]).expect("the disk works");

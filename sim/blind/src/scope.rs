@@ -19,7 +19,7 @@ const EXCLUDED: &[&str] = &[
     "interop/backup.rs", "interop/raft_snapshot.rs", "interop/status.rs", "interop/v2_store/", "interop/wal/",
     "member/bump.rs", "member/v2/etcd.rs",
     // Clusters with etcds or other releases. All simulated members have one release.
-    "interop/release.rs", "member/apply/fence.rs", "member/membership/version.rs", "member/portable.rs", "released.rs",
+    "interop/release.rs", "member/apply/fence.rs", "member/membership/version.rs", "member/portable.rs",
     // The encoding of answers for gRPC, and the schedules of two jobs that only the server has.
     "member/apply/outline.rs", "member/jobs/defrag.rs", "member/jobs/scrub.rs",
 ];

@@ -74,7 +74,7 @@ pub(super) fn read_to_simulate(path: &Path) -> Result<Scenario, String> {
 fn read_text(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     let read = std::fs::File::open(path).and_then(|file| {
-        lockstep_core::text::decoded(std::io::BufReader::new(file))?.take(MOST_BYTES).read_to_end(&mut bytes)
+        lockstep_core::encoding::decoded(std::io::BufReader::new(file))?.take(MOST_BYTES).read_to_end(&mut bytes)
     });
     if read.map_err(|error| error.to_string())? as u64 == MOST_BYTES {
         return Err(format!("a scenario has less than {} MiB", MOST_BYTES >> 20));

@@ -253,11 +253,6 @@ impl Backend {
         ))
     }
 
-    /// Whether the file has format 3.
-    pub fn has_packed(&self) -> bool {
-        self.values.has_packed()
-    }
-
     /// The length of the file.
     pub fn file_bytes(&self) -> u64 {
         self.file.len().unwrap_or(0)

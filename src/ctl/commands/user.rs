@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal;
 
+use lockstep_host::text::lines::Lines;
 use lockstep_proto::authpb::UserAddOptions;
 use lockstep_proto::etcdserverpb::{
     AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
@@ -108,14 +109,17 @@ fn read_password(flags: &Flags, name: &str) -> Result<String, Failure> {
     let refused = |why: String| Failure::new(code::BAD_ARGS, why);
     if !flags.bool("interactive") {
         // Scripts add the user of a certificate with a blank line.
-        let password = not_empty(read_line().map_err(refused)?).unwrap_or_default();
+        let password =
+            not_empty(read_line(&mut Lines::new(std::io::stdin().lock())).map_err(refused)?).unwrap_or_default();
         if password.is_empty() && std::io::stderr().is_terminal() {
             say_error("Warning: the password is empty, so this user can log in only with a certificate");
         }
         return Ok(password);
     }
-    let ask =
-        |prompt: String| prompt_for_line(&prompt).map_err(|why| refused(format!("failed to ask password: {why}")));
+    let mut input = Lines::new(std::io::stdin().lock());
+    let mut ask = |prompt: String| {
+        prompt_for_line(&mut input, &prompt).map_err(|why| refused(format!("failed to ask password: {why}")))
+    };
     let password = not_empty(ask(format!("Password of {name}: "))?).map_err(refused)?;
     match ask(format!("Type password of {name} again for confirmation: "))? {
         Some(repeated) if repeated == password => Ok(password),

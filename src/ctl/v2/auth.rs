@@ -251,7 +251,9 @@ fn with_argument(call: &Call, refusal: &str) -> Result<(Client, String), Exit> {
 }
 
 fn new_password() -> Result<String, Exit> {
-    let password = login::prompt_for_line("New password: ").and_then(login::not_empty);
+    let password =
+        login::prompt_for_line(&mut lockstep_host::text::lines::Lines::new(std::io::stdin().lock()), "New password: ")
+            .and_then(login::not_empty);
     password.map_err(|why| Exit::plain(format!("Error reading password: {why}")))
 }
 

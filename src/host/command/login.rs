@@ -54,27 +54,27 @@ impl Identity {
 /// Prompts for the password of a login. If standard input has no line at all, as in a service, there is no password,
 /// and the result is empty. So it is after a blank line, with a warning.
 pub fn ask(prompt: &str) -> Result<String, String> {
-    match prompt_for_line(prompt)? {
+    match prompt_for_line(&mut Lines::new(std::io::stdin().lock()), prompt)? {
         None => Ok(String::new()),
         line => Ok(not_empty(line).inspect_err(|why| say_error(&format!("Warning: {why}"))).unwrap_or_default()),
     }
 }
 
 /// Prompts for a line. On a terminal, the input is hidden.
-pub fn prompt_for_line(prompt: &str) -> Result<Option<String>, String> {
+pub fn prompt_for_line(input: &mut Lines<'_>, prompt: &str) -> Result<Option<String>, String> {
     let mut out = std::io::stdout().lock();
     let _ = write!(out, "{prompt}").and_then(|()| out.flush());
     let hidden = std::io::stdin().is_terminal().then(Hidden::begin);
-    let line = read_line();
+    let line = read_line(input);
     drop(hidden);
     let _ = writeln!(out);
     line
 }
 
-/// Reads a line of UTF-8 or UTF-16 from standard input, without its line end. Spaces are a part of a password.
-pub fn read_line() -> Result<Option<String>, String> {
+/// Reads a line, without its line end. Spaces are a part of a password.
+pub fn read_line(input: &mut Lines<'_>) -> Result<Option<String>, String> {
     let failed = |why: &dyn std::fmt::Display| format!("failed during password entry: {why}");
-    let line = Lines::new(std::io::stdin().lock()).next_line().map_err(|why| failed(&why))?;
+    let line = input.next_line().map_err(|why| failed(&why))?;
     line.map(|line| String::from_utf8(line.text)).transpose().map_err(|_| failed(&"the password is not valid UTF-8"))
 }
 

@@ -2,12 +2,17 @@
 //! library has no portable function for either.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig, ServerOrderingStrategy};
+use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts};
 use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
+use hickory_resolver::system_conf::read_system_conf;
+
+/// The time after which the next server is asked, too.
+const HEAD_START: Duration = Duration::from_secs(1);
 
 /// A host and port at which a service can be reached.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,8 +30,7 @@ pub async fn lookup(service: &str, domain: &str) -> Result<Vec<Record>, String> 
     let name = format!("_{service}._tcp.{domain}");
     let unknown = || format!("lookup {name}: no such host");
     let found = ask(Name::from_ascii(&name).map_err(|_| unknown())?, RecordType::SRV).await;
-    let found = found
-        .map_err(|error| if error.is_no_records_found() { unknown() } else { format!("lookup {name}: {error}") })?;
+    let found = found.map_err(|error| format!("lookup {name}: {error}"))?;
     let mut records = Vec::from_iter(found.into_iter().filter_map(|data| {
         let RData::SRV(srv) = data else { return None };
         Some(Record { priority: srv.priority, weight: srv.weight, port: srv.port, target: srv.target.to_ascii() })
@@ -63,20 +67,29 @@ fn is_host_name(name: &str) -> bool {
     name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
-/// Each question reads `/etc/resolv.conf` again, and nothing is cached.
+/// Asks the servers in their order, because an operator lists the one first that knows the private names. hickory would
+/// either race them, or spend all its time on a dead one.
 async fn ask(name: Name, kind: RecordType) -> Result<Vec<RData>, NetError> {
-    // As for the C library, DNS runs on this host if that file names no server.
-    let mut builder = TokioResolver::builder_tokio().unwrap_or_else(|_| {
+    // As for the C library, DNS runs on this host if `/etc/resolv.conf` names no server.
+    let (config, mut options) = read_system_conf().unwrap_or_else(|_| {
         let local = vec![NameServerConfig::udp_and_tcp([127, 0, 0, 1].into())];
-        TokioResolver::builder_with_config(
-            ResolverConfig::from_parts(None, Vec::new(), local),
-            TokioRuntimeProvider::new(),
-        )
+        (ResolverConfig::from_parts(None, Vec::new(), local), ResolverOpts::default())
     });
-    let options = builder.options_mut();
-    // An operator lists the server first that knows the private names.
-    (options.server_ordering_strategy, options.num_concurrent_reqs) = (ServerOrderingStrategy::UserProvidedOrder, 1);
     options.use_hosts_file = ResolveHosts::Never;
-    let found = builder.build()?.lookup(name, kind).await?;
-    Ok(found.answers().iter().map(|record| record.data.clone()).collect())
+    let ask_one = async |(position, server): (u32, &NameServerConfig)| {
+        tokio::time::sleep(HEAD_START * position).await;
+        let alone =
+            ResolverConfig::from_parts(config.domain().cloned(), config.search().to_vec(), vec![server.clone()]);
+        let builder = TokioResolver::builder_with_config(alone, TokioRuntimeProvider::new());
+        match builder.with_options(options.clone()).build()?.lookup(name.clone(), kind).await {
+            Ok(found) => Ok(found.answers().iter().map(|record| record.data.clone()).collect()),
+            Err(error) if error.is_no_records_found() => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
+    };
+    let mut asking = Vec::new();
+    for server in (0..).zip(config.name_servers()) {
+        asking.push(Box::pin(ask_one(server)));
+    }
+    Ok(futures_util::future::select_ok(asking).await?.0)
 }

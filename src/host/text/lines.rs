@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 use std::io::{self, BufRead, Read};
 
-use lockstep_core::text::decoded;
+use lockstep_core::encoding::decoded;
 
 /// The maximum length of a line. A request may have 1.5 MiB, and each of its bytes may be written as an escape
 /// sequence of four bytes, like `\x00`.

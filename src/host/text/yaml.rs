@@ -74,6 +74,11 @@ pub fn parse(text: &str) -> Result<Document, Error> {
     let is_idle = |line: &str| line.contains('\t') && line.trim().chars().next().is_none_or(|first| first == '#');
     let lines = text.lines().map(|line| if is_idle(line) { line.trim_start() } else { line });
     let text = String::from_iter(lines.flat_map(|line| [line, "\n"]));
+    // libyaml refuses these without telling the line.
+    if let Some(at) = text.lines().position(|line| line.contains(|c: char| c.is_ascii_control() && !"\t\r".contains(c)))
+    {
+        return Err(Error::new(at + 1, "found unprintable character"));
+    }
     let mut parser = Parser { events: libyaml_safer::Parser::new(), anchors: BTreeMap::new() };
     parser.events.set_input(text.as_bytes());
     let _stream_start = parser.next()?;
@@ -138,13 +143,12 @@ fn line_of(event: &Event) -> usize {
     event.start_mark.line as usize + 1
 }
 
-/// libyaml's text, with the line on which the faulty part begins.
+/// libyaml's text. A word is blamed where it begins, and a list or a map where it goes wrong.
 fn explain(error: &libyaml_safer::Error) -> Error {
-    let line = |mark: libyaml_safer::Mark| mark.line as usize + 1;
-    let context = error.context().zip(error.context_mark().map(line));
-    let context = context.map(|(doing, line)| format!(" {doing} from line {line}")).unwrap_or_default();
-    let text = format!("{}{context}: indent with spaces, and check the colons, quotes and brackets", error.problem());
-    Error { line: error.problem_mark().map_or(1, line), text }
+    let is_in_word = error.context().is_some_and(|context| context.starts_with("while scanning"));
+    let mark = if is_in_word { error.context_mark() } else { error.problem_mark() };
+    let advice = "indent with spaces, put a space after each key's colon, and check the quotes and brackets";
+    Error { line: mark.map_or(1, |mark| mark.line as usize + 1), text: format!("{}: {advice}", error.problem()) }
 }
 
 fn scalar(line: usize, text: &str, is_plain: bool, tag: Option<&str>) -> Result<Node, Error> {

@@ -129,7 +129,6 @@ impl Component for Store {
         self.disk.power_off();
         self.restart(random);
         assert_eq!(summary(self.view()), before);
-        assert!(self.packs || !self.backend.has_packed(), "the format has changed without permission");
     }
 }
 

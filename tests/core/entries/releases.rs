@@ -205,7 +205,7 @@ fn entries_of_lockstep_alone_are_kept_from_later_members() {
             true,
         ),
         ("the v2 API", NEW, normal, with_id(InternalRaftRequest { v2: Some(key), ..Default::default() }), true),
-        ("a deep txn", NEW, normal, nested(50), true),
+        ("a deep txn", NEW, normal, nested(50), false),
         ("the removal of the last voter", NEW, EntryType::EntryConfChange, removal, true),
         ("the log of an earlier release", RELEASED, normal, with_id(publish(1, NEW)), true),
     ];

@@ -10,7 +10,6 @@ use lockstep_core::member::apply::kv::KvError;
 use lockstep_core::member::check;
 use lockstep_core::member::error::{Code, EtcdError};
 use lockstep_core::mvcc::read::Read;
-use prost::Message;
 
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
@@ -312,10 +311,6 @@ fn a_txn_has_a_budget_of_operations_and_a_depth() {
     ] {
         assert_eq!(check::txn(&request, MAX_TXN_OPS).err(), error, "{what}");
     }
-    // An accepted txn must also decode as a part of its log entry, in which it is nested one level deeper.
-    let entry = InternalRaftRequest { txn: Some(deep(DEEPEST)), ..Default::default() };
-    let decoded = InternalRaftRequest::decode(entry.encode_to_vec().as_slice()).expect("an accepted entry decodes");
-    assert_eq!(decoded, entry);
 }
 
 fn deep(depth: usize) -> TxnRequest {

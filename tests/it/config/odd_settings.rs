@@ -26,7 +26,7 @@ const CASES: &[(&str, &str)] = &[
     (MEMBER, "ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_TIME=0 ETCD_EXPERIMENTAL_MAX_LEARNERS=-1 ETCD_LOG_OUTPUT=default,stderr"),
     (MEMBER, "ETCD_DISCOVERY=http://127.0.0.1:1/token ETCD_INITIAL_CLUSTER=default=http://localhost:2380"),
     (MEMBER, "ETCD_BACKUP_INTERVAL=daily ETCD_BACKUP_RETENTION=7"),
-    (PROXY, "--debug=T --listen-cipher-suites=unknown --metrics-addr=URL/metrics"),
+    (PROXY, "--debug=T --metrics-addr=URL/metrics"),
 ];
 
 #[test]

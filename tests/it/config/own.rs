@@ -51,12 +51,12 @@ fn sample(def: &FlagDef) -> &'static str {
 
 #[test]
 fn each_takes_effect_as_a_flag_and_as_a_variable_with_and_without_a_file() {
-    const IN_FILE: &str =
-        "force-new-cluster: true\nclient-transport-security: {cert-file: c}\nlisten-metrics-urls: https://127.0.0.1:1";
+    const IN_FILE: &str = "force-new-cluster: true\nclient-transport-security: {cert-file: c}\n\
+        listen-client-http-urls: https://127.0.0.1:1";
     for def in defs::own() {
         let needed = ["audit-log", "backup-dir", "archive-url"].into_iter().filter(|name| *name != def.name);
         let needed = String::from_iter(needed.map(|name| format!("--{name}=/{name} ")))
-            + "--force-new-cluster --cert-file=c --listen-metrics-urls=https://127.0.0.1:1";
+            + "--force-new-cluster --cert-file=c --listen-client-http-urls=https://127.0.0.1:1";
         let given =
             [format!("--{}", def.name), env_name(def.name)].map(|name| format!("{needed} {name}={}", sample(&def)));
         let expected = load("", &given[0]).config;

@@ -128,7 +128,10 @@ fn compare_here(lines: &[&str]) {
         let args: Vec<&str> = line.split(' ').collect();
         let run = |program| {
             let ended = run_to_end(command(program, dir.path(), &args, &[]));
-            (ended.code, ended.stdout, without_log(&ended.stderr))
+            // Only Go names the server of DNS.
+            let said = without_log(&ended.stderr);
+            let server = said.split_once("_tcp.unknown.invalid").and_then(|(_, rest)| Some(rest.split_once(": ")?.0));
+            (ended.code, ended.stdout, said.replace(server.unwrap_or_default(), ""))
         };
         let got = run(&ours);
         assert!(got.0.is_some_and(|code| code == 0 || !(got.1.is_empty() && got.2.is_empty())), "{line}: {got:?}");

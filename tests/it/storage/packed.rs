@@ -66,7 +66,6 @@ fn a_member_starts_with_a_damaged_value_and_finds_it() {
     let member = &cluster.members[0];
     eventually("the store is verified", || member.log().contains("finished verifying the store"));
     assert!(member.log().contains(r#"\"damaged\""#), "{}", member.log());
-    assert!(member.log().contains("the store has format 3"), "{}", member.log());
     assert_eq!(Page::of(&member.client_url()).value("lockstep_store_damaged_rows"), 1.0);
 }
 

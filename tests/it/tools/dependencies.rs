@@ -53,8 +53,10 @@ fn every_dependency_has_an_allowed_licence() {
     let allowed = list(&policy(), "licenses", "allow");
     let Some(packages) = packages() else { return };
     assert!(packages.len() > 100, "cargo metadata lists only {} packages", packages.len());
-    let refused =
-        packages.iter().filter(|package| !is_allowed(package["license"].as_str().unwrap_or_default(), &allowed));
+    let named_by_file = |package: &Value| (package["license_file"] == "LICENSE-MIT").then_some("MIT");
+    let refused = packages.iter().filter(|package| {
+        !is_allowed(package["license"].as_str().or(named_by_file(package)).unwrap_or_default(), &allowed)
+    });
     let refused: Vec<String> = refused.map(|package| format!("{} ({})", package["name"], package["license"])).collect();
     assert!(refused.is_empty(), "not allowed by deny.toml: {refused:#?}");
 }

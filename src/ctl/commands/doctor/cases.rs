@@ -106,7 +106,7 @@ const CLUSTERS: &[Case<Answers>] = &[
     (|c| { c.set_all("files_lost", json!("x")); c.set_all("are_files_replaced", json!(true)) }, "critical damage a, critical damage b, critical damage c", "older copy: Make a new cluster"),
     (|c| c.pages[1]["files_lost"] = json!("x"), "critical damage b", "The first step saves it.\n  1. On the machine of b: Save the data of b"),
     (|c| c.isolate(2, json!({ "history": "1-3-0", "applied_index": 8, "files_lost": "x" })), "critical history, critical damage c", "1. On the machine of c: Save the data of c"),
-    (|c| { c.kill(2); c.isolate(1, json!({ "waiting": { "kind": "log", "reason": LogMissing("w".into()).to_string() } })) }, "critical quorum, critical damage b, warning quorum c", "next step: Find its log"),
+    (|c| { c.kill(2); c.isolate(1, json!({ "waiting": { "kind": "log", "is_log_missing": true, "reason": LogMissing("w".into()).to_string() } })) }, "critical quorum, critical damage b, warning quorum c", "next step: Find its log"),
     (|c| c.set_all("revision", json!(1)), "info backups", "began empty"),
     (|c| c.kill(2), "warning quorum c", "add `--endpoints=http://a,http://b,http://c`"),
     (|c| c.isolate(2, json!({ "history": "1-3-0", "applied_index": 8 })), "critical history", "data of c was given up on purpose: Replace c"),

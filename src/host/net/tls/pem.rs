@@ -171,7 +171,7 @@ impl File<'_> {
 fn normalize(raw: &[u8]) -> Vec<u8> {
     let mut text = Vec::new();
     // A file that is no text has no blocks, and is explained as such.
-    let _ = lockstep_core::text::decoded(raw).and_then(|mut decoded| decoded.read_to_end(&mut text));
+    let _ = lockstep_core::encoding::decoded(raw).and_then(|mut decoded| decoded.read_to_end(&mut text));
     let lines: Vec<&[u8]> = text.split(|byte| matches!(byte, b'\n' | b'\r')).map(<[u8]>::trim_ascii).collect();
     lines.join(&b'\n')
 }

@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use jiff::fmt::friendly::SpanParser;
 use jiff::tz::TimeZone;
-use jiff::{SpanRelativeTo, Timestamp};
+use jiff::{SignedDuration, SpanRelativeTo, Timestamp};
 use lockstep_core::calendar;
 
 const FORMS: &str = "write 2026-03-01T14:30:00Z, a local time like \"2026-03-01 14:30\", or \"10m ago\"";
@@ -77,7 +77,7 @@ fn counted_ms(text: &str) -> Option<i64> {
     let (whole, fraction) = count.split_once('.').unwrap_or((count, ""));
     match is_digits(whole).then_some(whole.len())? {
         digits @ ..=10 if digits == 10 || text.starts_with('@') => {
-            Some(Timestamp::strptime("%s%.f", count).ok()?.as_millisecond())
+            format!("PT{count}S").parse::<SignedDuration>().ok()?.as_millis().try_into().ok()
         }
         13 | 16 | 19 if fraction.is_empty() => whole[..13].parse().ok(),
         _ => None,

@@ -25,6 +25,7 @@ pub(super) type Local = Result<TimeZone, String>;
 pub(super) fn of_process() -> Local {
     match (TimeZone::try_system(), std::env::var("TZ")) {
         (Ok(rules), _) if !rules.is_unknown() => Ok(rules),
+        (_, Ok(name)) if name == ":" => Ok(TimeZone::UTC),
         (_, Ok(name)) => rules_of(name.trim_start_matches(':')).ok_or(format!("TZ={name:?}")),
         _ if std::fs::symlink_metadata(SYSTEM_ZONE).is_ok() => Err(SYSTEM_ZONE.to_owned()),
         _ => Ok(TimeZone::UTC),

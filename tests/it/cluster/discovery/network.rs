@@ -68,7 +68,13 @@ fn enter(resolv_conf: &Path) -> io::Result<()> {
             *to = *from as libc::c_char;
         }
         interface.ifr_ifru.ifru_flags = libc::IFF_UP as libc::c_short;
-        check(libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS, &interface))
+        check(libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS, &interface))?;
+        // A resolver asks no server for the names of 127.0.0.0/8, so the interface gets a second address.
+        (interface.ifr_name[2], interface.ifr_name[3]) = (b':' as _, b'1' as _);
+        interface.ifr_ifru.ifru_addr = std::mem::zeroed();
+        interface.ifr_ifru.ifru_addr.sa_family = libc::AF_INET as _;
+        interface.ifr_ifru.ifru_addr.sa_data[2..6].copy_from_slice(&[10, 0, 0, 7]);
+        check(libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFADDR, &interface))
     }
 }
 

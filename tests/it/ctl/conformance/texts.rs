@@ -29,22 +29,14 @@ fn forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
     };
     let marked = format!("\u{feff}{text}");
     let crlf = text.replace('\n', "\r\n");
-    let mut forms = vec![
+    vec![
         ("as it is", text.into()),
         ("byte-order mark", marked.clone().into()),
         ("UTF-16 LE", utf16(&marked, false)),
         ("UTF-16 BE", utf16(&marked, true)),
         ("CRLF", crlf.clone().into()),
         ("CRLF, UTF-16 LE", utf16(&format!("\u{feff}{crlf}"), false)),
-    ];
-    // If there is no byte-order mark, the client recognizes the encoding by the first character, which is ASCII in
-    // every valid input.
-    if text.starts_with(|c: char| c.is_ascii()) {
-        forms.push(("UTF-16 LE without a mark", utf16(text, false)));
-        forms.push(("UTF-16 BE without a mark", utf16(text, true)));
-        forms.push(("CRLF, UTF-16 LE without a mark", utf16(&crlf, false)));
-    }
-    forms
+    ]
 }
 
 #[test]
@@ -85,7 +77,7 @@ fn a_truncated_transaction_is_refused_with_what_is_missing() {
         (b"\n", "ends within its success requests"),
         (b"\nput a b\n", "ends within its success requests: an empty line has to end them"),
         (b"\nput a \"b", "ends within its success requests"),
-        (b"\n\0\n\0p", "line 3 is neither valid UTF-8 nor valid UTF-16"),
+        (b"\n\0\n\0p", "UTF-16 without a byte-order mark"),
         (b"\xff\xfe\x00\xd8\n\0", "line 1 is neither valid UTF-8 nor valid UTF-16"),
         ("mod(“a”) > “1”\n\n\n".as_bytes(), "(U+201C looks like a quote but is not one: use \")"),
         ("\nput\u{a0}a b\n\n".as_bytes(), "(U+00A0 looks like a space but is not one: use a plain space)"),
@@ -133,7 +125,7 @@ proptest! {
 
     /// Lines are read as they were written, in every encoding, and with or without a final newline.
     #[test]
-    fn lines_are_the_same_in_every_encoding(lines in vec("[^\r\n\u{feff}\0]{0,12}", 1..6), is_ended: bool) {
+    fn lines_are_the_same_in_every_encoding(lines in vec("[^\r\n\u{feff}\u{fffd}\0]{0,12}", 1..6), is_ended: bool) {
         let text = lines.join("\n") + if is_ended { "\n" } else { "" };
         let mut expected: Vec<Line> =
             lines.iter().map(|line| Line { text: line.clone().into_bytes(), is_ended: true }).collect();

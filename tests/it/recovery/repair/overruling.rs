@@ -109,10 +109,18 @@ fn of_two_survivors_that_are_forced_at_once_one_serves() {
     let mut cluster = survivors();
     cluster.members[..2].iter_mut().for_each(Process::spawn);
     let loser = eventually("a refusal", || (0..2).find(|i| cluster.members[*i].log().contains("was forced too")));
-    assert_eq!(cluster.members[loser].wait_end().code(), Some(1));
+    // If both have booted before they met, the loser stops as a member that is left out.
+    let has_run = cluster.members[loser].log().contains("only one may serve");
+    assert_eq!(cluster.members[loser].wait_end().code(), Some(if has_run { 0 } else { 1 }));
     assert_eq!(cluster.members[loser].log().matches("starting local member").count(), 1, "it has not booted again");
     assert!(cluster.value(1 - loser, "key").is_some());
-    assert_refuses(&mut cluster.members[loser], "was forced too");
+    if !has_run {
+        return assert_refuses(&mut cluster.members[loser], "was forced too");
+    }
+    std::fs::write(&cluster.members[loser].log_file, "").expect("the log");
+    cluster.members[loser].spawn();
+    cluster.members[loser].wait_end();
+    assert!(!cluster.members[loser].log().contains("starting local member"));
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn nobody_is_helped_in_the_name_of_a_member() {
     let (before, ids) = (members(&cluster), [0, 1, 2].map(|i| cluster.member_id(i)));
     break_store(&mut cluster.members[2]);
     for (what, id) in ["rows", "store"].into_iter().flat_map(|what| ids.map(|id| (what, id))) {
-        assert_eq!(ask(&cluster, what, id, "", "").status, 501);
+        assert_eq!(ask(&cluster, what, id, "", "").status, 503);
         let answer = ask(&cluster, what, id, "X-Lockstep-Ticket: 0\r\n", "");
         assert!(answer.status == 503 && answer.body.contains("has not confirmed"), "{answer:?}");
     }

@@ -51,13 +51,13 @@ fn a_wildcard_is_compared_with_all_names_of_an_address() {
         let settings = server(authority.issue("server", &["localhost"]));
         let server = Server::new(ServerSettings { skip_client_san_verification: false, ..settings }).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        dns.set_zone("7.0.0.127.in-addr.arpa PTR 127-0-0-7.clients\n7.0.0.127.in-addr.arpa PTR etcd-0.etcd");
+        dns.set_zone("7.0.0.10.in-addr.arpa PTR 10-0-0-7.clients\n7.0.0.10.in-addr.arpa PTR etcd-0.etcd");
         for (pattern, is_accepted) in [("*.clients", true), ("*.etcd", true), ("*.others", false)] {
             let client = Client::new(client(authority.issue("peer", &[pattern]))).unwrap();
             let accepted = runtime.block_on(async {
                 let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
                 let socket = tokio::net::TcpSocket::new_v4().unwrap();
-                socket.bind("127.0.0.7:0".parse().unwrap()).unwrap();
+                socket.bind("10.0.0.7:0".parse().unwrap()).unwrap();
                 let near = Stream::Tcp(socket.connect(listener.local_addr().unwrap()).await.unwrap());
                 let far = Stream::Tcp(listener.accept().await.unwrap().0);
                 tokio::join!(server.accept(far), client.connect(near, "localhost", Protocol::Http1)).0
