@@ -2,7 +2,9 @@
 //! the leader's log are in `scripts/replica*.txt`.
 
 use lockstep_core::member::apply::{Effect, Input};
+use lockstep_core::member::jobs::corruption::Hashed;
 use lockstep_core::member::jobs::hashes::CompactionHashes;
+use lockstep_core::member::jobs::quota::Usage;
 use lockstep_core::member::jobs::routine::{
     Action, CompactionCheckJob, Facts, Note, Outcome, PeriodicCheckJob, Routine,
 };
@@ -14,6 +16,7 @@ use lockstep_core::member::ready::Awaited;
 use lockstep_core::member::relay::{self, Content, Envelope, Relay};
 use lockstep_core::member::repair::files::Peers;
 use lockstep_core::member::repair::rejoin::{self, Applicant, Decision, Heard, Search, Sponsor};
+use lockstep_core::mvcc::HashKv;
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::Attributes;
 use lockstep_proto::raftpb::{Entry, EntryType};
@@ -21,7 +24,6 @@ use lockstep_sim::scripted_cluster::put;
 use prost::Message;
 
 use crate::entries::{Machine, with_id};
-use crate::jobs::{facts, hashed};
 use crate::membership::{checks, member};
 use crate::simulation::played;
 
@@ -53,6 +55,16 @@ fn publish(machine: &mut Machine, id: u64, letter: char) {
         _ => replica::declare(&mut request, "RP".contains(letter)),
     }
     assert_eq!(machine.apply(EntryType::EntryNormal, &[request.encode_to_vec()]), None);
+}
+
+fn facts() -> Facts {
+    let usage = Usage { size_bytes: 0, revision: 9, compact_revision: 0 };
+    let (alarms, tenants, membership, lags, is_disk_full, turn_ttl_s) = Default::default();
+    Facts { now: Instant(0), leads: true, usage, alarms, tenants, membership, lags, is_disk_full, turn_ttl_s }
+}
+
+fn hashed(hash: u32, compact_revision: i64, revision: i64) -> Hashed {
+    Hashed { kv: HashKv { hash, compact_revision, hash_revision: 9 }, revision }
 }
 
 #[test]

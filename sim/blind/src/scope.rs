@@ -20,6 +20,7 @@ const EXCLUDED: &[&str] = &[
     "member/bump.rs", "member/v2/etcd.rs",
     // Clusters with etcds or other releases. All simulated members have one release.
     "interop/release.rs", "member/apply/fence.rs", "member/membership/version.rs", "member/portable.rs",
+    "member/auth/go_sort/tests.rs", "member/jobs/tests.rs",
     // The encoding of answers for gRPC, and the schedules of two jobs that only the server has.
     "member/apply/outline.rs", "member/jobs/defrag.rs", "member/jobs/scrub.rs",
 ];

@@ -112,12 +112,6 @@ impl Mutation {
         ON.get() == Some(self)
     }
 
-    /// Always false: this build contains no mutations.
-    #[cfg(not(feature = "simulation"))]
-    pub(crate) const fn is_on(self) -> bool {
-        false
-    }
-
     /// The size of the cluster in which the bug shows.
     pub fn members(self) -> u64 {
         self.row().members

@@ -35,7 +35,8 @@ impl age::Recipient for Keeping {
     fn wrap_file_key(&self, key: &FileKey) -> Result<(Vec<Stanza>, HashSet<String>), EncryptError> {
         let mac_key = || age_core::primitives::hkdf(&[], b"header", key.expose_secret());
         self.1.get_or_init(|| hmac::Key::new(hmac::HMAC_SHA256, &mac_key()));
-        self.0.wrap_file_key(key)
+        // With its labels, age refuses both kinds of key together, as an archive has them while its keys are changed.
+        Ok((self.0.wrap_file_key(key)?.0, HashSet::new()))
     }
 }
 

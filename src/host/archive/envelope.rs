@@ -38,7 +38,7 @@ pub fn seal(header: &[u8], body: &[u8], recipients: &[Recipient]) -> Result<Vec<
         [&crc32c::crc32c(header).to_le_bytes(), &crc32c::crc32c(payload).to_le_bytes(), header].concat()
     };
     if !recipients.is_empty() {
-        return age::encrypt(&compressed, recipients, label).map_err(|_| "encrypting has failed".to_owned());
+        return age::encrypt(&compressed, recipients, label).map_err(|error| format!("encrypting: {error}"));
     }
     let label = label(&compressed);
     Ok([&SKIPPABLE_FRAME, &(label.len() as u32).to_le_bytes(), &label[..], &compressed].concat())

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts};
+use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig};
 use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use hickory_resolver::system_conf::read_system_conf;
+use hickory_resolver::system_conf::parse_resolv_conf;
 
 /// The time after which the next server is asked, too.
 const HEAD_START: Duration = Duration::from_secs(1);
@@ -30,7 +30,8 @@ pub async fn lookup(service: &str, domain: &str) -> Result<Vec<Record>, String> 
     let name = format!("_{service}._tcp.{domain}");
     let unknown = || format!("lookup {name}: no such host");
     let found = ask(Name::from_ascii(&name).map_err(|_| unknown())?, RecordType::SRV).await;
-    let found = found.map_err(|error| format!("lookup {name}: {error}"))?;
+    let found = found
+        .map_err(|error| if error.is_no_records_found() { unknown() } else { format!("lookup {name}: {error}") })?;
     let mut records = Vec::from_iter(found.into_iter().filter_map(|data| {
         let RData::SRV(srv) = data else { return None };
         Some(Record { priority: srv.priority, weight: srv.weight, port: srv.port, target: srv.target.to_ascii() })
@@ -71,10 +72,12 @@ fn is_host_name(name: &str) -> bool {
 /// either race them, or spend all its time on a dead one.
 async fn ask(name: Name, kind: RecordType) -> Result<Vec<RData>, NetError> {
     // As for the C library, DNS runs on this host if `/etc/resolv.conf` names no server.
-    let (config, mut options) = read_system_conf().unwrap_or_else(|_| {
-        let local = vec![NameServerConfig::udp_and_tcp([127, 0, 0, 1].into())];
-        (ResolverConfig::from_parts(None, Vec::new(), local), ResolverOpts::default())
-    });
+    let mut text = tokio::fs::read("/etc/resolv.conf").await.unwrap_or_default();
+    if !text.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"nameserver")) {
+        text.extend(b"\nnameserver 127.0.0.1\n");
+    }
+    let (config, mut options) = parse_resolv_conf(text)?;
+    options.timeout = options.timeout.max(HEAD_START);
     options.use_hosts_file = ResolveHosts::Never;
     let ask_one = async |(position, server): (u32, &NameServerConfig)| {
         tokio::time::sleep(HEAD_START * position).await;
@@ -83,7 +86,8 @@ async fn ask(name: Name, kind: RecordType) -> Result<Vec<RData>, NetError> {
         let builder = TokioResolver::builder_with_config(alone, TokioRuntimeProvider::new());
         match builder.with_options(options.clone()).build()?.lookup(name.clone(), kind).await {
             Ok(found) => Ok(found.answers().iter().map(|record| record.data.clone()).collect()),
-            Err(error) if error.is_no_records_found() => Ok(Vec::new()),
+            // An empty answer may only mean that this server does not ask others.
+            Err(error) if error.is_nx_domain() => Ok(Vec::new()),
             Err(error) => Err(error),
         }
     };

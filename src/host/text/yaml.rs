@@ -7,6 +7,7 @@
 //! copying them, and nodes may be nested only [`MAX_DEPTH`] levels deep, also through aliases.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 use libyaml_safer::{Event, EventData, ScalarStyle};
@@ -51,6 +52,8 @@ pub struct Error {
 
 struct Parser<'a> {
     events: libyaml_safer::Parser<&'a [u8]>,
+    /// That of the last event.
+    line: usize,
     /// `None` while the node of an anchor is being read.
     anchors: BTreeMap<String, Option<Node>>,
 }
@@ -72,14 +75,14 @@ impl Error {
 pub fn parse(text: &str) -> Result<Document, Error> {
     // Editors leave tabs in empty lines and before comments, which libyaml refuses.
     let is_idle = |line: &str| line.contains('\t') && line.trim().chars().next().is_none_or(|first| first == '#');
-    let lines = text.lines().map(|line| if is_idle(line) { line.trim_start() } else { line });
-    let text = String::from_iter(lines.flat_map(|line| [line, "\n"]));
+    let spaced = |line: &str| if is_idle(line) { line.replace('\t', " ") + "\n" } else { format!("{line}\n") };
+    let text = String::from_iter(text.lines().map(spaced));
     // libyaml refuses these without telling the line.
-    if let Some(at) = text.lines().position(|line| line.contains(|c: char| c.is_ascii_control() && !"\t\r".contains(c)))
+    if let Some(at) = text.lines().position(|line| line.contains(|c: char| c.is_control() && !"\t\r\u{85}".contains(c)))
     {
         return Err(Error::new(at + 1, "found unprintable character"));
     }
-    let mut parser = Parser { events: libyaml_safer::Parser::new(), anchors: BTreeMap::new() };
+    let mut parser = Parser { events: libyaml_safer::Parser::new(), line: 1, anchors: BTreeMap::new() };
     parser.events.set_input(text.as_bytes());
     let _stream_start = parser.next()?;
     if parser.next()?.data == EventData::StreamEnd {
@@ -97,7 +100,10 @@ pub fn parse(text: &str) -> Result<Document, Error> {
 
 impl Parser<'_> {
     fn next(&mut self) -> Result<Event, Error> {
-        self.events.parse().map_err(|error| explain(&error))
+        // The library panics at a tag before a comma, as in `[!a, b]`.
+        let event = catch_unwind(AssertUnwindSafe(|| self.events.parse()));
+        let event = event.map_err(|_| Error::new(self.line, "put a value that begins with ! in quotes"))?;
+        event.map_err(|error| explain(&error)).inspect(|event| self.line = line_of(event))
     }
 
     /// Reads a node within `open` lists and maps. `None` at the end of the innermost one.

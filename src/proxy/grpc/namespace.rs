@@ -14,24 +14,24 @@ use lockstep_proto::mvccpb::KeyValue;
 
 /// The prefix. It is empty without `--namespace`, and then nothing changes.
 #[derive(Clone, Debug, Default)]
-pub struct Namespace(Bytes);
+pub(crate) struct Namespace(Bytes);
 
 impl Namespace {
-    pub fn new(prefix: impl Into<Bytes>) -> Namespace {
+    pub(crate) fn new(prefix: impl Into<Bytes>) -> Namespace {
         Namespace(prefix.into())
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The key in the cluster for this key of a client.
-    pub fn key(&self, key: &[u8]) -> Bytes {
+    pub(crate) fn key(&self, key: &[u8]) -> Bytes {
         [&self.0, key].concat().into()
     }
 
     /// The end of a range in the cluster. A range without an end ends with the namespace.
-    pub fn end(&self, end: &[u8]) -> Bytes {
+    pub(crate) fn end(&self, end: &[u8]) -> Bytes {
         match end {
             b"" => Bytes::new(),
             b"\0" => prefix_end(&self.0),
@@ -44,7 +44,7 @@ impl Namespace {
         key.strip_prefix(&*self.0)
     }
 
-    pub fn range(&self, request: &mut RangeRequest) -> Result<(), EtcdError> {
+    pub(crate) fn range(&self, request: &mut RangeRequest) -> Result<(), EtcdError> {
         if self.is_empty() {
             return Ok(());
         }
@@ -54,7 +54,7 @@ impl Namespace {
         Ok(())
     }
 
-    pub fn put(&self, request: &mut PutRequest) -> Result<(), EtcdError> {
+    pub(crate) fn put(&self, request: &mut PutRequest) -> Result<(), EtcdError> {
         if self.is_empty() {
             return Ok(());
         }
@@ -63,7 +63,7 @@ impl Namespace {
         Ok(())
     }
 
-    pub fn delete_range(&self, request: &mut DeleteRangeRequest) -> Result<(), EtcdError> {
+    pub(crate) fn delete_range(&self, request: &mut DeleteRangeRequest) -> Result<(), EtcdError> {
         if self.is_empty() {
             return Ok(());
         }
@@ -72,7 +72,7 @@ impl Namespace {
         Ok(())
     }
 
-    pub fn txn(&self, request: &mut TxnRequest) -> Result<(), EtcdError> {
+    pub(crate) fn txn(&self, request: &mut TxnRequest) -> Result<(), EtcdError> {
         if self.is_empty() {
             return Ok(());
         }

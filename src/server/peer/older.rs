@@ -13,7 +13,7 @@ use super::conn::PeerUrl;
 use super::log_sample;
 
 pub(crate) const REFUSAL: &str = "runs a release of Lockstep before 0.6.0, and forms no cluster with this one: upgrade \
-                                  all members to 0.6.0 first, or stop all of them and start them with this release";
+                                  all members to 0.6.0 first, or stop all members that run that release";
 
 /// `false` if nothing answers.
 pub(super) async fn answers_at(dialer: &Dialer, url: &PeerUrl, limit: Duration) -> bool {

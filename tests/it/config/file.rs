@@ -135,6 +135,7 @@ const GOOD: &[(By, &str, &str)] = &[
 #[rustfmt::skip]
 const BAD: &[(By, &str, &str)] = &[
     // Not YAML, or not a configuration.
+    (Both, "cors: [!a, b]\n", "c.yml:3: put a value that begins with ! in quotes"),
     (Both, "name:m1\n", "c.yml:3: could not find expected ':'…"),
     (Both, "name:m1\nlog-level: info\n", "c.yml:3: could not find expected ':'…"),
     (Both, "name=m1\n\n# x\nlog-level: info\n", "c.yml:3: could not find expected ':'…"),

@@ -4,7 +4,6 @@ mod command;
 mod failures;
 mod gateway;
 mod grpc;
-mod merging;
 mod users;
 pub mod v2;
 mod watchers;

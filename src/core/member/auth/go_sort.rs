@@ -16,7 +16,7 @@ const MOVES_MAX: usize = 5;
 const SWAPS_MAX: usize = 12;
 
 /// Sorts by `less`, which must be a strict weak order.
-pub fn sort<T>(items: &mut [T], less: impl Fn(&T, &T) -> bool) {
+pub(crate) fn sort<T>(items: &mut [T], less: impl Fn(&T, &T) -> bool) {
     let bad_pivots_max = bits(items.len());
     let end = items.len();
     Sorting { items, less }.part(0, end, bad_pivots_max);
@@ -215,3 +215,6 @@ impl<T, F: Fn(&T, &T) -> bool> Sorting<'_, T, F> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

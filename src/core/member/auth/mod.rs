@@ -15,7 +15,7 @@
 mod backward;
 mod changes;
 mod decide;
-pub mod go_sort;
+mod go_sort;
 mod logins;
 mod rights;
 mod watches;

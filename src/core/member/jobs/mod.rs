@@ -23,6 +23,8 @@ pub mod log_check;
 pub mod quota;
 pub mod routine;
 pub mod scrub;
+#[cfg(test)]
+mod tests;
 pub mod v2_expiry;
 
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;

@@ -43,7 +43,7 @@ impl Expiry {
     }
 
     /// Returns the entry that is due. The caller proposes it only in the term that this member leads.
-    pub fn check(&mut self, now: Instant, unix_ns: i64, leads: bool) -> Option<InternalRaftRequest> {
+    pub(crate) fn check(&mut self, now: Instant, unix_ns: i64, leads: bool) -> Option<InternalRaftRequest> {
         if !leads || self.pause_ms(now) > 0 {
             return None;
         }
@@ -53,7 +53,7 @@ impl Expiry {
     }
 
     /// The time until the next check. `None` if none is needed before the keys or the leader change.
-    pub fn wait_ms(&self, now: Instant, unix_ns: i64, leads: bool) -> Option<u64> {
+    pub(crate) fn wait_ms(&self, now: Instant, unix_ns: i64, leads: bool) -> Option<u64> {
         let left_ns = self.next_ns.filter(|_| leads)?.saturating_sub(unix_ns).max(0) as u64;
         Some(left_ns.div_ceil(1_000_000).min(INTERVAL_MS).max(self.pause_ms(now)))
     }

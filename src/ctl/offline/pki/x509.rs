@@ -17,6 +17,7 @@ use rcgen::{
     SigningKey,
 };
 use sha2::{Digest, Sha256};
+use x509_cert::Version;
 use x509_cert::attr::AttributeTypeAndValue;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{
@@ -26,7 +27,6 @@ use x509_cert::ext::pkix::{
 use x509_cert::name::{RdnSequence, RelativeDistinguishedName};
 use x509_cert::spki::AlgorithmIdentifierOwned as Algorithm;
 use x509_cert::time::{Time, Validity};
-use x509_cert::{Version, ext};
 
 pub(super) const SERVER_AUTH: ObjectIdentifier = rfc5280::ID_KP_SERVER_AUTH;
 pub(super) const CLIENT_AUTH: ObjectIdentifier = rfc5280::ID_KP_CLIENT_AUTH;
@@ -77,7 +77,7 @@ struct Certificate {
     subject: Any,
     public_key: Any,
     #[asn1(context_specific = "3")]
-    extensions: ext::Extensions,
+    extensions: Vec<Encoded>,
 }
 
 #[derive(Sequence)]
@@ -90,7 +90,16 @@ struct RevocationList {
     /// RFC 5280 forbids an empty sequence here.
     revoked: Option<Vec<Revocation>>,
     #[asn1(context_specific = "0")]
-    extensions: ext::Extensions,
+    extensions: Vec<Encoded>,
+}
+
+/// An extension. The library's own type refuses identifiers with large numbers.
+#[derive(Sequence)]
+struct Encoded {
+    id: Any,
+    #[asn1(default = "Default::default")]
+    is_critical: bool,
+    value: OctetString,
 }
 
 #[derive(Sequence)]
@@ -105,7 +114,7 @@ pub(super) fn certificate(content: &Content<'_>, issuer: Issuer<'_>) -> Result<V
         let own_id = extension(&SubjectKeyIdentifier(OctetString::new(content.key_id)?), false);
         Ok(Certificate {
             version: Version::V3,
-            serial: Uint::new(content.serial)?,
+            serial: Uint::new(&[&[0], content.serial].concat())?,
             algorithm,
             issuer: Any::from_der(issuer.name)?,
             validity: Validity::new(time(content.not_before_s)?, time(content.not_after_s)?),
@@ -123,7 +132,9 @@ pub(super) fn revocation_list(
     next_s: i64,
     issuer: Issuer<'_>,
 ) -> Result<Vec<u8>, String> {
-    let entry = |it: &Revoked| Ok(Revocation { serial: Uint::new(&it.serial)?, since: time(it.since_s)? });
+    let entry = |it: &Revoked| {
+        Ok(Revocation { serial: Uint::new(&[&[0], &it.serial[..]].concat())?, since: time(it.since_s)? })
+    };
     signed(issuer.key, |algorithm| {
         Ok(RevocationList {
             version: Version::V2,
@@ -214,12 +225,12 @@ fn extension<T: AssociatedOid + Encode>(value: &T, is_critical: bool) -> Extensi
 }
 
 /// These extensions, and the one that identifies the issuer's key.
-fn with_issuer(extensions: &[Extension], issuer: Issuer<'_>) -> der::Result<ext::Extensions> {
+fn with_issuer(extensions: &[Extension], issuer: Issuer<'_>) -> der::Result<Vec<Encoded>> {
     let id = issuer.key_id.map(OctetString::new).transpose()?;
     let id = id.map(|id| extension(&AuthorityKeyIdentifier { key_identifier: Some(id), ..Default::default() }, false));
     let convert = |Extension { id, is_critical, value }: &Extension| {
-        let (extn_id, extn_value) = (ObjectIdentifier::from_bytes(id)?, OctetString::new(&value[..])?);
-        Ok(ext::Extension { extn_id, critical: *is_critical, extn_value })
+        let id = Any::new(der::Tag::ObjectIdentifier, &id[..])?;
+        Ok(Encoded { id, is_critical: *is_critical, value: OctetString::new(&value[..])? })
     };
     extensions.iter().chain(&id).map(convert).collect()
 }

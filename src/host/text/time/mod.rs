@@ -67,6 +67,8 @@ fn age_ms(text: &str) -> Option<i64> {
     if text.as_bytes().windows(3).any(|three| matches!(three, [b'0'..=b'9', b' ' | b',' | b':', b'0'..=b'9'])) {
         return None;
     }
+    // A capital M alone could be a month.
+    let text = if text.trim().ends_with('M') { text.to_owned() } else { text.to_ascii_lowercase() };
     let duration = SpanParser::new().parse_span(text.trim()).ok()?.to_duration(SpanRelativeTo::days_are_24_hours());
     i64::try_from(duration.ok()?.as_millis()).ok().filter(|age_ms| *age_ms >= 0)
 }

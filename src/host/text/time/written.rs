@@ -30,13 +30,11 @@ pub(super) fn unix_ms(text: &str, now: Timestamp, local: &Local) -> Result<i64, 
             _ => zone_words.push(word),
         }
     }
-    let time = half.map_or_else(
-        || clock.parse().ok(),
-        |half| {
-            ["%I:%M:%S%.f%p", "%I:%M%p"].iter().find_map(|format| Time::strptime(format, format!("{clock}{half}")).ok())
-        },
-    );
-    let time = time.or_else(|| Time::strptime("%H:%M", clock).ok()).filter(|_| clock.len() > 2);
+    let formats = if half.is_some() { ["%I:%M:%S%.f%p", "%I:%M%p"] } else { ["%H:%M:%S%.f", "%H:%M"] };
+    let time =
+        formats.iter().find_map(|format| Time::strptime(format, [clock, half.unwrap_or_default()].concat()).ok());
+    // ISO 8601 also has `143000` and `14:30:00,5`.
+    let time = time.or_else(|| clock.parse().ok().filter(|_| half.is_none() && clock.len() > 2));
     let time = time.ok_or_else(|| refused("has no time of day like 14:30, 14:30:45 or 2:30 pm"))?;
     // `date` begins with the weekday.
     if let [name] = zone_words[..]

@@ -104,5 +104,5 @@ fn rules_of(name: &str) -> Option<TimeZone> {
 fn fixed(word: &str) -> Option<TimeZone> {
     let offset = if ["Z", "UTC", "GMT"].iter().any(|utc| word.eq_ignore_ascii_case(utc)) { "+00" } else { word };
     let parsed = ["%z", "%:::z"].iter().find_map(|format| jiff::fmt::strtime::parse(format, offset).ok());
-    Some(TimeZone::fixed(parsed?.offset()?))
+    Some(TimeZone::fixed(parsed?.offset().filter(|offset| offset.seconds().abs() < 24 * 3_600)?))
 }

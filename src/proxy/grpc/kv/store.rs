@@ -20,13 +20,13 @@ const RECOVERY_PAUSE: Duration = Duration::from_secs(1);
 
 pub struct Store {
     pub upstream: Arc<Upstream>,
-    pub namespace: Namespace,
+    pub(crate) namespace: Namespace,
     /// With `--experimental-serializable-ordering`: the newest revision that a client has seen.
     newest: Option<AtomicI64>,
 }
 
 impl Store {
-    pub fn new(upstream: Arc<Upstream>, namespace: Namespace, is_ordered: bool) -> Store {
+    pub(crate) fn new(upstream: Arc<Upstream>, namespace: Namespace, is_ordered: bool) -> Store {
         Store { upstream, namespace, newest: is_ordered.then(AtomicI64::default) }
     }
 

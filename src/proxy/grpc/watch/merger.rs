@@ -33,7 +33,7 @@ type SharedId = u64;
 /// The watch id in responses that are not about one watch.
 const NO_WATCH: i64 = -1;
 
-pub struct Merger {
+pub(crate) struct Merger {
     backlog: Backlog,
     namespace: Namespace,
     streams: HashMap<StreamId, Stream>,
@@ -89,10 +89,6 @@ struct Client {
 }
 
 impl Merger {
-    pub fn new(namespace: Namespace) -> Merger {
-        Merger::within(namespace, Backlog::default())
-    }
-
     pub(super) fn within(namespace: Namespace, backlog: Backlog) -> Merger {
         Merger {
             backlog,
@@ -111,7 +107,7 @@ impl Merger {
     }
 
     /// Takes the requests that the member must get.
-    pub fn requests(&mut self) -> Vec<WatchRequest> {
+    pub(crate) fn requests(&mut self) -> Vec<WatchRequest> {
         std::mem::take(&mut self.requests)
     }
 
@@ -125,22 +121,23 @@ impl Merger {
     }
 
     /// Whether a client waits for a progress notification.
-    pub fn is_asked(&self) -> bool {
+    pub(crate) fn is_asked(&self) -> bool {
         !self.asking.is_empty()
     }
 
     /// The number of clients' watches that need none of their own at the member.
-    pub fn saved(&self) -> usize {
+    pub(crate) fn saved(&self) -> usize {
         self.shared.values().map(|shared| shared.clients.len().saturating_sub(1)).sum()
     }
 
     /// Whether a client has missed events that it must get later.
-    pub fn is_anyone_behind(&self) -> bool {
+    #[cfg(test)]
+    pub(super) fn is_anyone_behind(&self) -> bool {
         let mut places = self.streams.values().flat_map(|stream| stream.watches.values());
         places.any(|place| matches!(place, Place::Behind(..)))
     }
 
-    pub fn open(&mut self, stream: StreamId, outbox: Arc<Outbox>) {
+    pub(crate) fn open(&mut self, stream: StreamId, outbox: Arc<Outbox>) {
         self.streams.insert(stream, Stream { outbox, watches: HashMap::new(), next_id: 0 });
     }
 
@@ -153,7 +150,7 @@ impl Merger {
     }
 
     /// Takes a request of a client.
-    pub fn request(&mut self, stream: StreamId, request: WatchRequest) {
+    pub(crate) fn request(&mut self, stream: StreamId, request: WatchRequest) {
         if let Some(of) = self.streams.get(&stream) {
             of.outbox.request_taken();
         }
@@ -172,7 +169,7 @@ impl Merger {
 
     /// Asks how far the member is, so that the watches can continue from there if the connection fails. Otherwise a
     /// watch without events would continue from its old revision, which may be compacted by then.
-    pub fn ask_progress(&mut self) {
+    pub(crate) fn ask_progress(&mut self) {
         self.has_asked = true;
         self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
     }
@@ -275,7 +272,7 @@ impl Merger {
     }
 
     /// A client has read what waited for it. Its watches that have missed something go on.
-    pub fn caught_up(&mut self, stream: StreamId) {
+    pub(crate) fn caught_up(&mut self, stream: StreamId) {
         let Some(of) = self.streams.get(&stream) else { return };
         let behind = of.watches.iter().filter_map(|(id, place)| match place {
             Place::Behind(request, from) => Some((*id, request.clone(), *from)),
@@ -297,7 +294,7 @@ impl Merger {
     }
 
     /// The connection to the member has failed: creates all watches again, at the next member.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.by_watch_id.clear();
         self.creating.clear();
         self.requests.clear();
@@ -318,7 +315,7 @@ impl Merger {
     }
 
     /// Ends the streams of all clients with this error.
-    pub fn end(&mut self, status: &Status) {
+    pub(crate) fn end(&mut self, status: &Status) {
         for stream in self.streams.values_mut() {
             stream.watches.clear();
             stream.outbox.end(Status::new(status.code(), status.message()));
@@ -330,7 +327,7 @@ impl Merger {
     }
 
     /// Takes a response of the member.
-    pub fn response(&mut self, mut response: WatchResponse) {
+    pub(crate) fn response(&mut self, mut response: WatchResponse) {
         // The end of a watch whose events are compacted comes with revision 0.
         self.header = response.header.filter(|header| header.revision > 0).unwrap_or(self.header);
         for event in &mut response.events {

@@ -11,6 +11,8 @@
 pub(crate) mod hub;
 pub mod merger;
 pub mod outbox;
+#[cfg(test)]
+mod tests;
 
 use std::pin::Pin;
 use std::sync::Arc;

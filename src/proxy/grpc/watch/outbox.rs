@@ -81,7 +81,7 @@ impl Frame {
         Backlog::default().frame(response)
     }
 
-    pub fn encode(&self, into: &mut impl bytes::BufMut) -> Result<(), prost::EncodeError> {
+    pub(crate) fn encode(&self, into: &mut impl bytes::BufMut) -> Result<(), prost::EncodeError> {
         // The fields of a message may come in any order.
         WatchResponse { watch_id: self.watch_id, ..Default::default() }.encode(into)?;
         into.put_slice(&self.rest.0);
@@ -94,7 +94,7 @@ impl Frame {
 }
 
 #[derive(Debug, Default)]
-pub struct Outbox {
+pub(crate) struct Outbox {
     state: Mutex<State>,
     backlog: Backlog,
 }
@@ -111,7 +111,7 @@ struct State {
     end: Option<Status>,
 }
 
-pub enum Taken {
+pub(crate) enum Taken {
     Frame(Frame),
     /// The client has read everything that there was, and can go on with what it has missed.
     CaughtUp,
@@ -144,11 +144,11 @@ impl Outbox {
     }
 
     /// Adds a short response that must not be lost.
-    pub fn push(&self, response: WatchResponse) {
+    pub(crate) fn push(&self, response: WatchResponse) {
         self.add(self.frame(response));
     }
 
-    pub fn add(&self, frame: Frame) {
+    pub(crate) fn add(&self, frame: Frame) {
         let mut state = self.state.lock();
         state.bytes += frame.len();
         state.frames.push_back(frame);
@@ -156,7 +156,7 @@ impl Outbox {
     }
 
     /// Ends the client's stream with this error, after what waits for it.
-    pub fn end(&self, status: Status) {
+    pub(crate) fn end(&self, status: Status) {
         let mut state = self.state.lock();
         state.end.get_or_insert(status);
         state.wake();
@@ -168,7 +168,7 @@ impl Outbox {
     }
 
     /// Counts a request on its way to the hub.
-    pub fn requested(&self) {
+    pub(crate) fn requested(&self) {
         self.state.lock().requests += 1;
     }
 
@@ -181,7 +181,7 @@ impl Outbox {
         state.requests = state.requests.saturating_sub(1);
     }
 
-    pub fn poll_take(&self, cx: &mut Context<'_>) -> Poll<Taken> {
+    pub(crate) fn poll_take(&self, cx: &mut Context<'_>) -> Poll<Taken> {
         let mut state = self.state.lock();
         if let Some(frame) = state.frames.pop_front() {
             state.bytes -= frame.len();

@@ -170,7 +170,9 @@ fn post_quantum_keys_are_those_of_age() {
     let (dir, keygen) = (tempfile::tempdir().expect("a folder"), age.with_file_name("age-keygen"));
     let [(_, other), (public, identities)] = [(); 2].map(|()| new_key(&keygen, dir.path(), &["-pq"]));
     assert!(Recipient::parse(&public[..public.len() - 1]).is_err());
-    let recipients = vec![Recipient::parse(&public).expect("a key"); 4];
+    // An archive has both kinds while its keys are changed.
+    let classic = "age1uycfdjflk6yzh66sdtjtgjaqcsx290nn406jl50lrd5y07ge8amspqk6d6";
+    let recipients = [&public, classic, &public, &public].map(|key| Recipient::parse(key).expect("a key"));
     let stored = envelope::seal(b"header", b"a secret", &recipients).expect("an object");
     assert_eq!(envelope::header("a", &stored), Ok("header".into()));
     assert_eq!(envelope::open("a", &stored, &identities).expect("an object").body, Some("a secret".into()));

@@ -1,21 +1,21 @@
 //! The decisions of the background jobs: quota, automatic compaction, corruption checks and the expiry of v2 keys.
 
-use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::jobs::compactor::Compactor;
-use lockstep_core::member::jobs::corruption::{
+use crate::member::error::EtcdError;
+use crate::member::jobs::compactor::Compactor;
+use crate::member::jobs::corruption::{
     Answers, CompactionCheck, Hashed, Input, PeriodicCheck, Rule, Step, Verdict, alarm,
 };
-use lockstep_core::member::jobs::defrag::AutoDefrag;
-use lockstep_core::member::jobs::hashes::CompactionHashes;
-use lockstep_core::member::jobs::quota::{Effect, Quota, Usage};
-use lockstep_core::member::jobs::routine::{Action, CompactionCheckJob, Facts, Outcome, PeriodicCheckJob, Routine};
-use lockstep_core::member::jobs::v2_expiry::Expiry;
-use lockstep_core::mvcc::HashKv;
-use lockstep_core::ports::clock::Instant;
+use crate::member::jobs::defrag::AutoDefrag;
+use crate::member::jobs::hashes::CompactionHashes;
+use crate::member::jobs::quota::{Effect, Quota, Usage};
+use crate::member::jobs::routine::{Action, CompactionCheckJob, Facts, Outcome, PeriodicCheckJob, Routine};
+use crate::member::jobs::v2_expiry::Expiry;
+use crate::mvcc::HashKv;
+use crate::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
 
 /// Those of a leader.
-pub(crate) fn facts() -> Facts {
+fn facts() -> Facts {
     let usage = Usage { size_bytes: 0, revision: 9, compact_revision: 0 };
     let (alarms, tenants, membership, lags, is_disk_full, turn_ttl_s) = Default::default();
     Facts { now: Instant(0), leads: true, usage, alarms, tenants, membership, lags, is_disk_full, turn_ttl_s }
@@ -99,7 +99,7 @@ fn compactors_keep_their_retention() {
     assert_eq!(idle.check(Instant(10_000), 30, true), None, "a revision is compacted once");
 }
 
-pub(crate) fn hashed(hash: u32, compact_revision: i64, revision: i64) -> Hashed {
+fn hashed(hash: u32, compact_revision: i64, revision: i64) -> Hashed {
     Hashed { kv: HashKv { hash, compact_revision, hash_revision: 9 }, revision }
 }
 

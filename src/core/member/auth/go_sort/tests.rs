@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use lockstep_core::member::auth::go_sort::sort;
+use crate::member::auth::go_sort::sort;
 use lockstep_testing::soak;
 use proptest::prelude::*;
 

@@ -6,18 +6,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use crate::grpc::namespace::Namespace;
+use crate::grpc::watch::merger::Merger;
+use crate::grpc::watch::outbox::{Outbox, Taken};
 use bytes::Bytes;
-use lockstep::proto::etcdserverpb::watch_request::RequestUnion;
-use lockstep::proto::etcdserverpb::*;
-use lockstep::proto::mvccpb::{Event, KeyValue};
-use lockstep_proxy::grpc::namespace::Namespace;
-use lockstep_proxy::grpc::watch::merger::Merger;
-use lockstep_proxy::grpc::watch::outbox::{Outbox, Taken};
+use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
+use lockstep_proto::etcdserverpb::*;
+use lockstep_proto::mvccpb::{Event, KeyValue};
 use prost::Message;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
-use crate::util::soak;
+use lockstep_testing::soak;
 
 const STEPS: u32 = 600;
 /// In the end, everything must have arrived after so many rounds. A client with large events gets one response in each.
@@ -209,7 +209,7 @@ fn no_event_is_lost_or_repeated() {
             last_id: 0,
             responses: VecDeque::new(),
         };
-        let mut merger = Merger::new(Namespace::default());
+        let mut merger = Merger::within(Namespace::default(), Default::default());
         let mut clients: Vec<Client> = (0..4)
             .map(|id| Client { id, outbox: Arc::default(), asked: VecDeque::new(), watches: BTreeMap::new() })
             .collect();
