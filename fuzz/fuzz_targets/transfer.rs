@@ -24,7 +24,7 @@ static SOUND: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let batch = store.seal().expect("there are changes");
     store.committed(backend.commit(&batch).expect("the disk works"));
     let mut body = Vec::new();
-    send(&store.publish(0), Revision::default(), true, &mut body).expect("it is readable");
+    send(&store.publish(0), Revision::default(), &mut body).expect("it is readable");
     body
 });
 

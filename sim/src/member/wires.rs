@@ -26,8 +26,8 @@ impl SimMember {
             let Some(process) = &mut self.process else { return };
             self.events.extend(describe(&output));
             match output {
-                Output::Consensus(message) => process.to_consensus.push(message.into()),
-                Output::ConsensusLater(message) => process.to_consensus.messages.push_back(message.into()),
+                Output::Consensus(message) => process.to_consensus.push(message),
+                Output::ConsensusLater(message) => process.to_consensus.messages.push_back(message),
                 Output::Log(message) => process.to_log.push_back(message),
                 Output::Apply(ToApply::Input(apply::Input::Entries(mut entries)))
                     if mutation!(RangesOnlyAtProposer) =>

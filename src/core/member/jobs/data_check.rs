@@ -197,6 +197,7 @@ impl DataCheckJob {
 }
 
 impl Routine for DataCheckJob {
+    #[expect(clippy::misnamed_getters, reason = "the pause grows with the cost of the last check")]
     fn interval_ms(&self) -> u64 {
         self.pause_ms
     }

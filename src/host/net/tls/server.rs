@@ -212,7 +212,7 @@ fn load(settings: &ServerSettings) -> Result<Loaded, String> {
         // etcd would accept every client with a certificate of a public CA.
         let error = "clients need a certificate, but there is no file of trusted CAs: set it to the CA of the clients";
         return Err(error.to_owned());
-    } else if let Some(restriction) = common.restrictions().into_iter().next() {
+    } else if let Some(restriction) = common.restrictions().next() {
         return Err(format!(
             "{restriction} would have no effect, because clients need no certificate without a trusted CA: set the \
              file of trusted CAs, or remove this setting"

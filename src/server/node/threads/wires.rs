@@ -27,8 +27,8 @@ impl Wires {
     pub(super) fn deliver(&self, output: Output) {
         let mailbox = &self.node.mailbox;
         match output {
-            Output::Consensus(message) => mailbox.consensus.send(message.into()),
-            Output::ConsensusLater(message) => mailbox.consensus.send_later(message.into()),
+            Output::Consensus(message) => mailbox.consensus.send(message),
+            Output::ConsensusLater(message) => mailbox.consensus.send_later(message),
             Output::Log(message) => self.log.send(message),
             Output::Apply(message) => {
                 if let ToApply::Input(Input::Entries(entries)) = &message
