@@ -276,7 +276,7 @@ fn every_rule_can_fail() {
         ("nothing is unfinished", "src/core/wal/a.rs", "fn a() { todo!() }", 1),
         ("nothing is unfinished", "tests/it/a.rs", "#[ignore = \"slow\"]\nfn a() {}", 1),
         ("nothing is unfinished", "tests/it/a.rs", "const A: &str = r#\"todo!()\"#; // todo!()", 0),
-        ("unit tests", "src/http2/a.rs", "#[test]\nfn a() {}", 1),
+        ("unit tests", "src/core/wal/a.rs", "#[test]\nfn a() {}", 1),
         ("unit tests", "src/host/os/a.rs", "#[test]\nfn a() {}", 0),
         ("every file", "src/core/wal/a.rs", "//! x", 1),
         ("every file", "tests/it/a.rs", "//! x", 1),
