@@ -66,10 +66,6 @@ impl HttpConnector for Connector {
 #[async_trait]
 impl HttpService for Checked {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        // `object_store` needs the status of this request to fall back to IMDSv1.
-        if request.headers().contains_key("x-aws-ec2-metadata-token-ttl-seconds") {
-            return self.0.execute(request).await;
-        }
         let (method, uri) = (request.method().clone(), request.uri().clone());
         let is_conditional = request.headers().contains_key(IF_NONE_MATCH);
         let is_listing = uri.query().unwrap_or("").split('&').any(|pair| ["list-type=2", "comp=list"].contains(&pair));

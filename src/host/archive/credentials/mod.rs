@@ -4,6 +4,7 @@
 //! needs a flag here. A wrong setting that the client can do without is a *doubt*: a warning, and a part of each error.
 
 mod aws;
+mod aws_library;
 mod azure;
 mod google;
 pub mod syntax;

@@ -4,8 +4,8 @@ use std::fs;
 use std::sync::Arc;
 
 use lockstep_core::ports::bucket::Bucket;
-use lockstep_host::archive::Archive;
 use lockstep_host::archive::credentials::syntax::{Settings, connection_string, sections};
+use lockstep_host::archive::{Archive, Options};
 use proptest::prelude::*;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -32,6 +32,8 @@ const AWS_CONFIG: &str = "\
 [profile circle]\nrole_arn = a\nsource_profile = circle
 [profile orphan]\nrole_arn = a\nsource_profile = none
 [profile instance]\nrole_arn = a\ncredential_source = Ec2InstanceMetadata
+[profile container]\nrole_arn = a\ncredential_source = EcsContainer
+[profile odd one]\nodd key = a\ns3 =\n  odd key = b
 [profile sso]\nsso_session = a
 [profile web]\nrole_arn = a\nweb_identity_token_file = $HOME/token\nca_bundle = ~/ca.pem
 [profile local]\nservices = mine
@@ -39,6 +41,8 @@ const AWS_CONFIG: &str = "\
 [profile plugin]\ns3api =\n  endpoint_url = $MOCK\n  region = east-1
 [services mine]\ns3 =\n  endpoint_url = $MOCK\nsts =\n  endpoint_url = $MOCK/wrong
 [profile nested]\ns3 =\n  endpoint_url = http://localhost\n  addressing_style = virtual\nregion = south-1";
+const AWS_CONTAINER: &str =
+    r#"{"AccessKeyId": "task", "SecretAccessKey": "a", "Token": "b", "Expiration": "2100-01-01T00:00:00Z"}"#;
 const GOOGLE_USER: &str = r#"{"type": "authorized_user", "client_id": "a", "client_secret": "b",
     "refresh_token": "$KEY", "token_uri": "$MOCK/token"}"#;
 const GOOGLE_EXTERNAL: &str = r#"{"type": "external_account", "audience": "a", "subject_token_type": "jwt",
@@ -107,9 +111,9 @@ fn serve(request: &Request) -> Answer {
         ("impersonate", _) => format!(r#"{{"accessToken": "{token}"}}"#),
         (_, "") => return Answer::Serve,
         (_, action) => format!(
-            "<Response><{action}Result><Credentials><AccessKeyId>{token}</AccessKeyId>\
+            "<{action}Response><{action}Result><Credentials><AccessKeyId>{token}</AccessKeyId>\
              <SecretAccessKey>a</SecretAccessKey><SessionToken>b</SessionToken>\
-             <Expiration>2100-01-01T00:00:00Z</Expiration></Credentials></{action}Result></Response>"
+             <Expiration>2100-01-01T00:00:00Z</Expiration></Credentials></{action}Result></{action}Response>"
         ),
     };
     Answer::Text(200, text)
@@ -127,19 +131,42 @@ fn profiles_of_aws_work_or_are_refused_with_their_cause() {
         ("AWS_PROFILE=typo AWS_CA_BUNDLE=$HOME/none AWS_ACCESS_KEY_ID=a\n AWS_SECRET_ACCESS_KEY=b", Ok("=a/")),
         ("AWS_PROFILE=typo", Err("AWS_PROFILE: there is no profile \"typo\" in ~/.aws/config")),
         ("AWS_PROFILE=denied", Err("assuming the role_arn denied: AccessDenied")),
-        ("AWS_PROFILE=circle", Err("leads in a circle")),
-        ("AWS_PROFILE=orphan", Err("source_profile \"none\" does not exist")),
-        ("AWS_PROFILE=instance", Err("credential_source Ec2InstanceMetadata")),
+        ("AWS_PROFILE=circle", Err("leads to no keys")),
+        ("AWS_PROFILE=orphan", Err("source profile none")),
         ("AWS_PROFILE=sso", Err("sso_session, which is not supported")),
         ("AWS_PROFILE=blank", Err("AWS_ACCESS_KEY_ID has a blank")),
-        ("AWS_PROFILE=half", Err("needs AWS_SECRET_ACCESS_KEY")),
+        ("AWS_PROFILE=half", Err("aws_secret_access_key")),
+        ("AWS_ACCESS_KEY_ID=a", Err("needs AWS_SECRET_ACCESS_KEY")),
         ("AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/token", Err("needs AWS_ROLE_ARN")),
         // The token is for the store's own endpoint, which has no TLS here. It must not go to Amazon instead.
         ("AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/token AWS_ROLE_ARN=a", Err("AWS_ENDPOINT_URL_STS with https://")),
-        ("AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/token AWS_ROLE_ARN=a AWS_USE_FIPS_ENDPOINT=true", Err("use_fips_endpoint")),
+        (
+            "AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/token AWS_ROLE_ARN=a AWS_USE_FIPS_ENDPOINT=true",
+            Err("FIPS and custom endpoint"),
+        ),
         ("HOME=$HOME/none AWS_ROLE_ARN=a", Err("no credentials")),
     ];
     Machine::new(MockS3::start()).check("s3", NO_KEYS, &cases);
+}
+
+#[test]
+fn the_instance_of_aws_is_asked_only_by_choice() {
+    let machine = Machine::new(MockS3::start());
+    machine.mock.hook(|request| match request.bucket.as_str() {
+        "container" => Answer::Text(200, AWS_CONTAINER.to_owned()),
+        _ => serve(request),
+    });
+    let variables = format!("{NO_KEYS} AWS_CONTAINER_CREDENTIALS_FULL_URI=$MOCK/container");
+    for profile in ["HOME=$HOME/none", "AWS_PROFILE=instance", "AWS_PROFILE=container", "AWS_PROFILE=local"] {
+        machine.check("s3", &variables, &[(profile, Err("to use those of the cloud instance"))]);
+    }
+    assert!(machine.mock.take_requests().is_empty());
+    let options = || Options { instance_credentials: true, ..Options::default() };
+    for (profile, key) in [("", "=task/"), ("HOME=$HOME AWS_PROFILE=container", "=for-task/")] {
+        let archive = machine.mock.open_with("s3", &machine.expand(&format!("{variables} {profile}")), options());
+        archive.expect("a client").list("", "", 1).expect("a list");
+        assert!(format!("{:?}", machine.mock.take_requests().pop()).contains(key), "{profile}");
+    }
 }
 
 #[test]
@@ -213,6 +240,8 @@ fn a_private_ca_is_trusted() {
         ("AWS_CA_BUNDLE=$HOME/ca.pem", Ok("=usual/")),
         ("AWS_CA_BUNDLE=$HOME/ca.pem AWS_PROFILE=role", Ok("=for-colon7/")),
         ("AWS_PROFILE=web", Ok("=for-subject/")),
+        ("AWS_CA_BUNDLE=$HOME/ca.pem AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/token AWS_ROLE_ARN=a", Ok("=for-subject/")),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/none AWS_ROLE_ARN=a", Err("file of a web identity")),
     ];
     machine.check("s3", NO_KEYS, &cases);
     machine.check("gs", "GOOGLE_BEARER_TOKEN=a", &[("CLOUDSDK_CORE_CUSTOM_CA_CERTS_FILE=$HOME/ca.pem", Ok(""))]);

@@ -86,12 +86,18 @@ impl MockS3 {
 
     /// A client of `SCHEME://backups/etcd` in this process. `variables` has further `NAME=value`, separated by blanks.
     pub fn open(&self, scheme: &str, variables: &str) -> Result<Archive, String> {
-        let names = ["GOOGLE_BASE_URL", "AZURE_STORAGE_ENDPOINT", "AWS_METADATA_ENDPOINT", "AZURE_MSI_ENDPOINT"];
+        self.open_with(scheme, variables, Options::default())
+    }
+
+    /// The mock also plays the instance, whatever `options` allow.
+    pub fn open_with(&self, scheme: &str, variables: &str, options: Options) -> Result<Archive, String> {
+        let names =
+            ["GOOGLE_BASE_URL", "AZURE_STORAGE_ENDPOINT", "AWS_EC2_METADATA_SERVICE_ENDPOINT", "AZURE_MSI_ENDPOINT"];
         let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
         let mut env: Vec<(&str, String)> = self.env();
         env.extend(names.map(|name| (name, self.endpoint.clone())));
         env.extend(pairs.map(|(name, value)| (name, value.to_owned())));
-        open(&format!("{scheme}://backups/etcd"), &self.endpoint, &env)
+        open_behind(&format!("{scheme}://backups/etcd"), &self.endpoint, &env, options)
     }
 
     /// Replaces the hook, which runs before each request, on the connection's thread. It may change the request.
@@ -209,12 +215,16 @@ impl Shared {
 
 /// A client in this process. The test's own `server` is its proxy for all other hosts, so no request can escape.
 pub fn open(url: &str, server: &str, env: &[(&str, String)]) -> Result<Archive, String> {
+    open_behind(url, server, env, Options::default())
+}
+
+fn open_behind(url: &str, server: &str, env: &[(&str, String)], options: Options) -> Result<Archive, String> {
     let mut variables: Variables = env.iter().map(|(name, value)| (name.to_string(), value.clone())).collect();
     let settings = [("PROXY_URL", server), ("PROXY_EXCLUDES", "127.0.0.1"), ("DISABLE_SYSTEM_CERTIFICATES", "true")];
     for cloud in ["AWS", "AZURE", "GOOGLE"] {
         variables.extend(settings.map(|(name, value)| (format!("{cloud}_{name}"), value.to_owned())));
     }
-    Archive::open_with(&Place::parse(url)?, Options::default(), variables)
+    Archive::open_with(&Place::parse(url)?, options, variables)
 }
 
 fn download(object: &[u8], range: &str) -> Vec<u8> {

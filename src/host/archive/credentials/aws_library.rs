@@ -1,0 +1,202 @@
+//! Lets `aws-config` find AWS's credentials and hosts. It gets our variables, files and HTTP client.
+
+use std::collections::HashMap;
+use std::{future, io};
+
+use async_trait::async_trait;
+use aws_config::retry::RetryConfig;
+use aws_config::{BehaviorVersion, ConfigLoader, Region};
+use aws_runtime::env_config::file::{EnvConfigFileKind, EnvConfigFiles};
+use aws_sdk_sts::config::endpoint::{DefaultResolver, Params, ResolveEndpoint};
+use aws_sdk_sts::config::{AsyncSleep, ProvideCredentials, Sleep};
+use aws_smithy_runtime_api::client::http::{HttpConnector, HttpConnectorFuture, SharedHttpConnector, http_client_fn};
+use aws_smithy_runtime_api::client::orchestrator::{HttpRequest, HttpResponse};
+use aws_smithy_runtime_api::client::result::ConnectorError;
+use futures_util::FutureExt;
+use object_store::aws::AwsCredential;
+use object_store::client::HttpClient;
+use tokio::task::unconstrained;
+use tracing::Dispatch;
+use tracing::instrument::WithSubscriber;
+
+use super::aws::Profiles;
+use super::tokens::{Error, Issuer};
+use super::{Sources, word};
+use crate::archive::transport::{Connector, Failure, text_of};
+
+/// Each variable of a web identity, and its key in a profile.
+const WEB_IDENTITY: [(&str, &str); 3] = [
+    (TOKEN_FILE, "web_identity_token_file"),
+    ("AWS_ROLE_ARN", "role_arn"),
+    ("AWS_ROLE_SESSION_NAME", "role_session_name"),
+];
+const TOKEN_FILE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
+/// These need a person or another program.
+const UNSUPPORTED: [&str; 5] = ["credential_process", "sso_session", "sso_start_url", "login_session", "mfa_serial"];
+
+/// The library's search: variables, then the profile with its roles, then the container and the instance.
+pub(super) struct Chain {
+    variables: HashMap<String, String>,
+    profiles: Profiles,
+    profile: String,
+    region: Region,
+    instance_credentials: bool,
+    client: Transport,
+}
+
+/// Without a client, no request is sent, and no time passes.
+#[derive(Clone, Debug)]
+struct Transport(Option<HttpClient>);
+
+impl Chain {
+    /// `endpoint` is that of all services, under any of the names that `object_store` knows.
+    pub(super) fn new(
+        sources: &Sources,
+        mut profiles: Profiles,
+        profile: String,
+        region: &str,
+        endpoint: Option<String>,
+        connector: &Connector,
+    ) -> Result<Chain, String> {
+        let names = sources.variables.keys().filter(|name| name.starts_with("AWS_"));
+        let mut variables: HashMap<_, _> =
+            names.filter_map(|name| Some((name.clone(), sources.variable(name)?))).collect();
+        variables.extend(endpoint.map(|url| ("AWS_ENDPOINT_URL".to_owned(), url)));
+        // The library would pass over half of a pair, and act in another name.
+        let pairs = [("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), (TOKEN_FILE, "AWS_ROLE_ARN")];
+        let first = pairs.into_iter().find(|(one, _)| variables.contains_key(*one));
+        if let Some((one, other)) = first.filter(|(_, other)| !variables.contains_key(*other)) {
+            return Err(format!("{one} needs {other}"));
+        }
+        // Variables take precedence over files, also those that the library reads after the profile.
+        if variables.contains_key(TOKEN_FILE) {
+            let settings = profiles.entry(profile.clone()).or_default();
+            settings.remove("credential_source");
+            settings
+                .extend(WEB_IDENTITY.iter().filter_map(|(name, key)| Some(((*key).into(), variables.remove(*name)?))));
+        }
+        let (region, client) = (Region::new(region.to_owned()), sources.token_client("AWS_", connector)?);
+        let instance_credentials = sources.instance_credentials;
+        Ok(Chain { variables, profiles, profile, region, instance_credentials, client: Transport(Some(client)) })
+    }
+
+    /// Searches up to the first request, and without the instance. Without a profile, the error is empty.
+    pub(super) fn check(&self) -> Result<(), String> {
+        let loader = self.loader(Transport(None), false).sleep_impl(Transport(None));
+        let Some(Err(error)) = unconstrained(search(loader)).now_or_never() else { return Ok(()) };
+        let cause = std::iter::successors(Some(&*error as &dyn std::error::Error), |cause| cause.source()).last();
+        // A token's file may come later.
+        let Some(cause) = cause.filter(|cause| !cause.is::<io::Error>()) else { return Ok(()) };
+        let Some(profile) = self.profiles.get(&self.profile) else { return Err(String::new()) };
+        let cause = cause.to_string();
+        // A search that has found nothing has a line for each source.
+        let line = cause.lines().find_map(|line| line.trim().strip_prefix("Profile: "));
+        let why = match (UNSUPPORTED.iter().find(|key| profile.contains_key(**key)), line) {
+            (Some(key), _) => {
+                format!("{key}, which is not supported (`aws configure export-credentials` prints its keys)")
+            }
+            (_, Some(line)) => line.split_once(": ").map_or("it leads to no keys", |(_, why)| why).to_owned(),
+            (_, None) => cause.clone(),
+        };
+        Err(format!("the profile {:?}: {why}", self.profile))
+    }
+
+    fn loader(&self, transport: Transport, with_instance: bool) -> ConfigLoader {
+        let mut variables = self.variables.clone();
+        if !with_instance {
+            variables.retain(|name, _| !name.starts_with("AWS_CONTAINER_"));
+            variables.insert("AWS_EC2_METADATA_DISABLED".to_owned(), "true".to_owned());
+        }
+        let files = EnvConfigFiles::builder().with_contents(EnvConfigFileKind::Config, strictly(&self.profiles));
+        let connector = SharedHttpConnector::new(transport);
+        // The session repeats requests.
+        let loader = aws_config::defaults(BehaviorVersion::latest()).retry_config(RetryConfig::disabled());
+        let loader = loader.env(variables.into()).profile_files(files.build()).region(self.region.clone());
+        loader.http_client(http_client_fn(move |_, _| connector.clone()))
+    }
+}
+
+#[async_trait]
+impl Issuer for Chain {
+    type Token = AwsCredential;
+
+    fn purpose(&self) -> String {
+        let setting = |key| self.profiles.get(&self.profile)?.get(key);
+        match (setting("role_arn"), setting("web_identity_token_file")) {
+            (Some(role), Some(_)) => format!("assuming the role_arn {role} with the file of a web identity"),
+            (Some(role), None) => format!("assuming the role_arn {role}"),
+            (None, _) => format!("finding credentials for the profile {:?}", self.profile),
+        }
+    }
+
+    async fn issue(&self) -> Result<AwsCredential, Error> {
+        search(self.loader(self.client.clone(), self.instance_credentials)).await
+    }
+}
+
+impl HttpConnector for Transport {
+    fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
+        let Some(client) = self.0.clone() else { return HttpConnectorFuture::new(future::pending()) };
+        HttpConnectorFuture::new(
+            async move { send(client, request).await.map_err(|why| ConnectorError::other(why, None)) },
+        )
+    }
+}
+
+impl AsyncSleep for Transport {
+    fn sleep(&self, _: std::time::Duration) -> Sleep {
+        Sleep::new(future::pending())
+    }
+}
+
+/// Such as `amazonaws.com.cn`. The library knows the hosts of STS only, but a region has one domain for all services.
+pub(super) fn domain_of(region: &str) -> Option<String> {
+    let params = Params::builder().region(region).build().ok()?;
+    let endpoint = DefaultResolver::new().resolve_endpoint(&params).now_or_never()?.ok()?;
+    Some(endpoint.url().split_once(&format!(".{region}."))?.1.to_owned())
+}
+
+async fn search(loader: ConfigLoader) -> Result<AwsCredential, Error> {
+    let search = async {
+        let provider = loader.load().await.credentials_provider().ok_or("aws-config has no provider")?;
+        Ok::<_, Error>(provider.provide_credentials().await?)
+    };
+    // The library logs each step, and our callers report the result.
+    let found = search.with_subscriber(Dispatch::none()).await?;
+    Ok(AwsCredential {
+        key_id: word("AWS_ACCESS_KEY_ID", found.access_key_id())?,
+        secret_key: word("AWS_SECRET_ACCESS_KEY", found.secret_access_key())?,
+        token: found.session_token().map(|token| word("AWS_SESSION_TOKEN", token)).transpose()?,
+    })
+}
+
+async fn send(client: HttpClient, request: HttpRequest) -> Result<HttpResponse, Error> {
+    let body = request.body().bytes().unwrap_or_default().to_vec();
+    if body.starts_with(b"Action=AssumeRoleWithWebIdentity") && !request.uri().starts_with("https://") {
+        return Err(Failure::Other("a web identity needs an AWS_ENDPOINT_URL_STS with https://".to_owned()).into());
+    }
+    let (head, body) = client.execute(request.try_into_http1x()?.map(|_| body.into())).await?.into_parts();
+    Ok(http::Response::from_parts(head, text_of(body).await?.into()).try_into()?)
+}
+
+/// The profiles in the library's syntax, which lacks the colons, quotes and indents that AWS's command line takes.
+fn strictly(profiles: &Profiles) -> String {
+    let mut text = String::new();
+    for (name, settings) in profiles {
+        text += &format!("[{}{name}]\n", if name.starts_with("services ") { "" } else { "profile " });
+        let mut section = "";
+        for (key, value) in
+            settings.iter().filter(|(key, _)| key.starts_with(|first: char| first.is_ascii_alphabetic()))
+        {
+            let Some((outer, key)) = key.split_once('.') else {
+                text += &format!("{key}={value}\n");
+                continue;
+            };
+            if std::mem::replace(&mut section, outer) != outer {
+                text += &format!("{outer}=\n");
+            }
+            text += &format!("  {key}={value}\n");
+        }
+    }
+    text
+}
