@@ -44,9 +44,12 @@ pub(super) fn client(sources: &mut Sources, dialect: Dialect) -> Result<Client, 
     let mut choices = Dialect { omits_checksum: variable(Key::Checksum).is_none(), keeps_host: false };
 
     let is_plain = is_plain(endpoint.as_deref())?;
-    let chain = Chain::new(sources, profiles, name, &region, variable(Key::Endpoint), &connector)?;
+    let names_instance = profiles.values().any(|profile| profile.contains_key("credential_source"));
+    let chain = Chain::new(sources, profiles, (name, &profile), &region, variable(Key::Endpoint), &connector)?;
     if let Err(why) = chain.check() {
         sources.allow_instance(&if why.is_empty() { USUAL.to_owned() } else { format!("{why}; {USUAL}") })?;
+        let is_unexpected = !why.is_empty() && !names_instance && sources.variable("AWS_PROFILE").is_some();
+        sources.doubts.extend(is_unexpected.then(|| format!("the credentials of the instance are used; {why}")));
     }
     let builder = builder.with_bucket_name(&sources.bucket).with_region(&region);
     let mut builder = builder.with_allow_http(is_plain).with_credentials(Renewed::new(chain));

@@ -20,6 +20,7 @@ use tracing::Dispatch;
 use tracing::instrument::WithSubscriber;
 
 use super::aws::Profiles;
+use super::syntax::Settings;
 use super::tokens::{Error, Issuer};
 use super::{Sources, word};
 use crate::archive::transport::{Connector, Failure, text_of};
@@ -31,6 +32,25 @@ const WEB_IDENTITY: [(&str, &str); 3] = [
     ("AWS_ROLE_SESSION_NAME", "role_session_name"),
 ];
 const TOKEN_FILE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
+/// The keys of a profile that the library gets.
+const PASSED: [&str; 14] = [
+    "aws_access_key_id",
+    "aws_secret_access_key",
+    "aws_session_token",
+    "credential_source",
+    "ec2_metadata_service_endpoint",
+    "ec2_metadata_service_endpoint_mode",
+    "endpoint_url",
+    "external_id",
+    "role_arn",
+    "role_session_name",
+    "source_profile",
+    "use_dualstack_endpoint",
+    "use_fips_endpoint",
+    "web_identity_token_file",
+];
+/// These name the host for tokens, before `endpoint_url`.
+const STS_ENDPOINTS: [&str; 2] = ["services.sts.endpoint_url", "sts.endpoint_url"];
 /// These need a person or another program.
 const UNSUPPORTED: [&str; 5] = ["credential_process", "sso_session", "sso_start_url", "login_session", "mfa_serial"];
 
@@ -53,7 +73,7 @@ impl Chain {
     pub(super) fn new(
         sources: &Sources,
         mut profiles: Profiles,
-        profile: String,
+        (profile, settings): (String, &Settings),
         region: &str,
         endpoint: Option<String>,
         connector: &Connector,
@@ -62,6 +82,15 @@ impl Chain {
         let mut variables: HashMap<_, _> =
             names.filter_map(|name| Some((name.clone(), sources.variable(name)?))).collect();
         variables.extend(endpoint.map(|url| ("AWS_ENDPOINT_URL".to_owned(), url)));
+        variables.insert("AWS_PROFILE".to_owned(), plain_name(&profile));
+        if let Some(url) = STS_ENDPOINTS.iter().find_map(|key| settings.get(*key)) {
+            profiles.entry(profile.clone()).or_default().insert("endpoint_url".to_owned(), url.clone());
+        }
+        // The library refuses these beside a host, but that host is what the operator has chosen for them.
+        if variables.contains_key("AWS_ENDPOINT_URL_STS") {
+            variables
+                .extend(["FIPS", "DUALSTACK"].map(|kind| (format!("AWS_USE_{kind}_ENDPOINT"), "false".to_owned())));
+        }
         // The library would pass over half of a pair, and act in another name.
         let pairs = [("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), (TOKEN_FILE, "AWS_ROLE_ARN")];
         let first = pairs.into_iter().find(|(one, _)| variables.contains_key(*one));
@@ -71,7 +100,8 @@ impl Chain {
         // Variables take precedence over files, also those that the library reads after the profile.
         if variables.contains_key(TOKEN_FILE) {
             let settings = profiles.entry(profile.clone()).or_default();
-            settings.remove("credential_source");
+            settings.retain(|key, _| !["credential_source", "mfa_serial"].contains(&key.as_str()));
+            settings.insert("role_session_name".to_owned(), "WebIdentitySession".to_owned());
             settings
                 .extend(WEB_IDENTITY.iter().filter_map(|(name, key)| Some(((*key).into(), variables.remove(*name)?))));
         }
@@ -179,23 +209,23 @@ async fn send(client: HttpClient, request: HttpRequest) -> Result<HttpResponse, 
     Ok(http::Response::from_parts(head, text_of(body).await?.into()).try_into()?)
 }
 
-/// The profiles in the library's syntax, which lacks the colons, quotes and indents that AWS's command line takes.
+/// The name of a profile for the library, which passes over names with blanks and other signs.
+fn plain_name(name: &str) -> String {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    name.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02x}") }).collect()
+}
+
+/// What the library needs of the profiles, in its syntax. It would refuse the whole file for a colon or an odd line.
 fn strictly(profiles: &Profiles) -> String {
     let mut text = String::new();
     for (name, settings) in profiles {
-        text += &format!("[{}{name}]\n", if name.starts_with("services ") { "" } else { "profile " });
-        let mut section = "";
-        for (key, value) in
-            settings.iter().filter(|(key, _)| key.starts_with(|first: char| first.is_ascii_alphabetic()))
-        {
-            let Some((outer, key)) = key.split_once('.') else {
-                text += &format!("{key}={value}\n");
-                continue;
-            };
-            if std::mem::replace(&mut section, outer) != outer {
-                text += &format!("{outer}=\n");
-            }
-            text += &format!("  {key}={value}\n");
+        text += &format!("[profile {}]\nrole_session_name=lockstep\n", plain_name(name));
+        // Nobody is there to type a code. And a role without a source must not hide the profile's keys.
+        let has = |key: &str| settings.contains_key(key);
+        let has_source = ["source_profile", "credential_source", "web_identity_token_file"].into_iter().any(has);
+        let is_passed = |key: &&str| *key != "role_arn" || has_source && !has("mfa_serial");
+        for (key, value) in PASSED.into_iter().filter(is_passed).filter_map(|key| settings.get_key_value(key)) {
+            text += &format!("{key}={}\n", if key == "source_profile" { plain_name(value) } else { value.clone() });
         }
     }
     text

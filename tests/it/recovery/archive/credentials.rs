@@ -34,6 +34,11 @@ const AWS_CONFIG: &str = "\
 [profile instance]\nrole_arn = a\ncredential_source = Ec2InstanceMetadata
 [profile container]\nrole_arn = a\ncredential_source = EcsContainer
 [profile odd one]\nodd key = a\ns3 =\n  odd key = b
+[profile büro (2)]\naws_access_key_id = odd\naws_secret_access_key = a\ncredential_process = b\nsso_session = c\nfoo.=1
+[profile of-odd]\nrole_arn = a\nsource_profile = büro (2)
+[a #b]\naws_session_token # expires 12:00
+[profile sourceless]\nrole_arn = a\naws_access_key_id = own\naws_secret_access_key = a
+[profile mfa]\nrole_arn = a\nsource_profile = colon\nmfa_serial = b
 [profile sso]\nsso_session = a
 [profile web]\nrole_arn = a\nweb_identity_token_file = $HOME/token\nca_bundle = ~/ca.pem
 [profile local]\nservices = mine
@@ -134,6 +139,10 @@ fn profiles_of_aws_work_or_are_refused_with_their_cause() {
         ("AWS_PROFILE=circle", Err("leads to no keys")),
         ("AWS_PROFILE=orphan", Err("source profile none")),
         ("AWS_PROFILE=sso", Err("sso_session, which is not supported")),
+        ("AWS_PROFILE=of-odd", Ok("=for-odd/")),
+        ("AWS_PROFILE=sourceless", Ok("=own/")),
+        ("AWS_PROFILE=mfa", Err("mfa_serial, which is not supported")),
+        ("AWS_PROFILE=role AWS_USE_FIPS_ENDPOINT=true AWS_ENDPOINT_URL_STS=$MOCK", Ok("=for-colon7/")),
         ("AWS_PROFILE=blank", Err("AWS_ACCESS_KEY_ID has a blank")),
         ("AWS_PROFILE=half", Err("aws_secret_access_key")),
         ("AWS_ACCESS_KEY_ID=a", Err("needs AWS_SECRET_ACCESS_KEY")),
