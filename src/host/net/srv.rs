@@ -79,6 +79,7 @@ async fn ask(name: Name, kind: RecordType) -> Result<Vec<RData>, NetError> {
     let (config, mut options) = parse_resolv_conf(text)?;
     options.timeout = options.timeout.max(HEAD_START);
     options.use_hosts_file = ResolveHosts::Never;
+    let last = (config.name_servers().len() as u32).saturating_sub(1);
     let ask_one = async |(position, server): (u32, &NameServerConfig)| {
         tokio::time::sleep(HEAD_START * position).await;
         let alone =
@@ -86,8 +87,8 @@ async fn ask(name: Name, kind: RecordType) -> Result<Vec<RData>, NetError> {
         let builder = TokioResolver::builder_with_config(alone, TokioRuntimeProvider::new());
         match builder.with_options(options.clone()).build()?.lookup(name.clone(), kind).await {
             Ok(found) => Ok(found.answers().iter().map(|record| record.data.clone()).collect()),
-            // An empty answer may only mean that this server does not ask others.
-            Err(error) if error.is_nx_domain() => Ok(Vec::new()),
+            // An empty answer may only mean that this server does not ask others, so the next one is asked.
+            Err(error) if error.is_nx_domain() || error.is_no_records_found() && position == last => Ok(Vec::new()),
             Err(error) => Err(error),
         }
     };

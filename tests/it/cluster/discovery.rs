@@ -168,9 +168,8 @@ fn errors_of_dns_name_the_record_and_the_cause() {
             ("a b", "_etcd-client._tcp.a b: no such host"),
             ("silent.test", "timed out"),
         ] {
-            if domain == "silent.test" {
-                dns.configure("options timeout:1 attempts:1\n");
-            }
+            // After a failure of the second server, the dead first one is awaited.
+            dns.configure(if domain == "empty.test" { "" } else { "options timeout:1 attempts:1\n" });
             let ended = ctl(&lockstepctl(), &["--discovery-srv", domain, "get", "a"]);
             let first = format!("Error: dns lookup errors: lookup _etcd-client-ssl._tcp.{domain}");
             let error = ended.stderr.trim_end();
