@@ -98,7 +98,12 @@ fn a_replica_refuses_a_snapshot_that_lacks_its_writes() {
         (0..8).for_each(|_| grant());
         write_until_released(&cluster, &[0], grant);
         cluster.members[1].spawn();
-        cluster.members[1].wait_for_log("received and saved database snapshot");
+        eventually("the snapshot", || {
+            let log = cluster.members[1].log();
+            // Without its store, the member does not know yet that it is a replica. So it also compares its log.
+            log.contains("received and saved database snapshot")
+                || lost.contains("only-in-log") && log.contains("has another entry")
+        });
         if lost.is_empty() {
             assert!(cluster.value(1, "c").is_some());
             continue;
