@@ -543,6 +543,23 @@ fn a_spare_segment_prepared_on_another_thread_is_used() {
 }
 
 #[test]
+fn a_new_log_is_small_and_its_segments_double() {
+    let disk = MemDisk::new();
+    let mut wal = create(&disk, Options { segment_bytes: 4 << 20, sync: true });
+    assert_eq!(disk.used(), 1 << 20);
+    for index in 1..=100 {
+        wal.append(None, &entries(index..index + 1, 1, 100_000)).unwrap();
+        wal.spare().into_iter().for_each(|spare| spare.prepare().unwrap());
+    }
+    wal.sync().unwrap();
+    assert_eq!(disk.used(), (1 + 2 + 4 + 4 + 4) << 20, "the last one is a spare");
+    assert_eq!((wal.first_within(11 << 20), wal.first_within(10 << 20)), (1, 11));
+    wal.release_below(100).unwrap();
+    assert_eq!(disk.used(), (4 + 4 + 4) << 20, "small segments are not used again");
+    assert_eq!(open(&disk).unwrap().1.last_index, 100);
+}
+
+#[test]
 fn the_log_goes_on_while_its_spare_is_being_prepared() {
     let disk = MemDisk::new();
     let mut wal = create(&disk, SMALL);

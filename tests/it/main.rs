@@ -16,8 +16,6 @@
 //! * `LOCKSTEP_CLIENTS` (`~/.cache/lockstep-clients`): the client libraries of `make conformance`.
 //! * `LOCKSTEP_SKIPS` (`target/skips`, set by `make`): the file that lists skipped tests.
 //! * `LOCKSTEP_INSTRUMENTED_SIM` (set by `make`): the simulator with the deliberate bugs.
-//! * `LOCKSTEP_SMALL_SEGMENTS=1` (set by `make`, except in the soak): the programs make log segments of 4 MiB, not
-//!   64 MiB. The tests of durability switch this off.
 //! * `LOCKSTEP_FIRST_TIER` (set by the runner): every skip is a failure.
 //! * `LOCKSTEP_DURABILITY_SERVER`: another server for the durability tests, such as a real etcd.
 //! * `LOCKSTEP_CORRUPT_ALL=1`: corrupt every byte of a store, one after the other, instead of a sample.

@@ -16,14 +16,18 @@ use super::index::{Index, Reader, Segment};
 use super::sectors::{Sectors, file_bytes};
 use super::segment::{Builder, Listing, Preparation, SPARES, Spare, join, segment_name, spare_name};
 use crate::ports::disk::Disk;
+use crate::tunable::Tunable;
 
 const STATE_RECORD_BYTES: u64 = 64;
+/// The size of a log's first segment. A member fills it with zeros before it serves, and most members never write more.
+const FIRST_SEGMENT_BYTES: Tunable = Tunable::new(1 << 20, 2 << 10);
 /// A buffer that is larger than this is freed after use, so that one huge batch does not occupy memory permanently.
 const BUFFER_KEPT_BYTES: usize = 4 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The size of a segment in bytes. A segment is larger if its first batch does not fit.
+    /// The size of a segment in bytes. The first segments of a log begin with 1 MiB, and double up to this size. A
+    /// segment is larger if its first batch does not fit.
     pub segment_bytes: u64,
     /// Whether writes are synced. This is `false` for `--unsafe-no-fsync`: then a crash of the machine may lose any
     /// data, or leave a log that cannot be opened.
@@ -33,6 +37,13 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Options {
         Options { segment_bytes: 64 << 20, sync: true }
+    }
+}
+
+impl Options {
+    /// The size of the segment with this number.
+    pub fn bytes_of(&self, sequence: u64) -> u64 {
+        self.segment_bytes.min(FIRST_SEGMENT_BYTES.get_u64() << sequence.saturating_sub(1).min(32))
     }
 }
 
@@ -88,7 +99,7 @@ impl Wal {
             previous_chain: 0,
             state: State::default(),
         };
-        let bytes = options.segment_bytes.max(file_bytes(HEADER_BYTES + RESERVE_BYTES));
+        let bytes = options.bytes_of(1).max(file_bytes(HEADER_BYTES + RESERVE_BYTES));
         let builder = Builder { disk: &*disk, dir, bytes, sync: options.sync };
         let file = builder.build(&header, None)?;
         if options.sync {
@@ -156,8 +167,12 @@ impl Wal {
 
     /// The first index in the newest segments that together take at most about `bytes` bytes.
     pub fn first_within(&self, bytes: u64) -> u64 {
-        let segments = bytes / self.options.segment_bytes;
-        self.index.read().first_from((self.at.sequence + 1).saturating_sub(segments))
+        let (index, mut left) = (self.index.read(), Some(bytes));
+        let fitting = index.segments.keys().rev().take_while(|sequence| {
+            left = left.and_then(|left| left.checked_sub(self.options.bytes_of(**sequence)));
+            left.is_some()
+        });
+        index.first_from(fitting.last().map_or(self.at.sequence + 1, |oldest| *oldest))
     }
 
     /// The number of bytes of records written since the log was opened.
@@ -298,7 +313,7 @@ impl Wal {
         Some(Spare {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
-            bytes: self.options.segment_bytes,
+            bytes: self.options.bytes_of(self.at.sequence + 1),
             sync: self.options.sync,
             preparation: self.preparation.clone(),
         })
@@ -386,7 +401,9 @@ impl Wal {
         let spare = self.spares.pop().or_else(|| self.preparation.take());
         sometimes!(spare.is_some(), "segment recycled");
         sometimes!(need + RESERVE_BYTES + HEADER_BYTES > self.options.segment_bytes, "segment made long for a batch");
-        let bytes = self.options.segment_bytes.max(file_bytes(HEADER_BYTES + need + RESERVE_BYTES));
+        // A spare that came too late for the segment before is smaller. Clients would wait while it is made longer.
+        let usual = self.options.bytes_of(header.sequence - u64::from(spare.is_some()));
+        let bytes = usual.max(file_bytes(HEADER_BYTES + need + RESERVE_BYTES));
         let builder = Builder { bytes, ..self.builder() };
         let spare = match spare {
             // The log is written faster than the zeros, and all clients would wait for more of them.
@@ -421,7 +438,8 @@ impl Wal {
     fn release(&mut self, sequence: u64, needed: u64) -> Result<(), Error> {
         let Some(segment) = self.index.write().release(sequence) else { return Ok(()) };
         assert!(self.first_index() <= needed, "a released segment has no entry from {needed} on");
-        let reusable = segment.file.len().is_ok_and(|len| len <= 2 * self.options.segment_bytes);
+        let usual = self.options.segment_bytes;
+        let reusable = segment.file.len().is_ok_and(|len| usual <= file_bytes(len) && len <= 2 * usual);
         if reusable && self.spares.len() < SPARES && !self.is_retired(sequence) {
             sometimes!("released segment kept as a spare");
             let spare = spare_name(sequence);

@@ -132,7 +132,7 @@ impl<'a> Unfinished<'a> {
     /// with a record of this index and its term, and the caller appends the later entries.
     pub fn log_behind(&self, mark: SnapshotMark, metadata: Metadata, state: HardState) -> Result<Wal, Error> {
         let (disk, dir) = self.wal()?;
-        let mut wal = Wal::create(disk, &dir, metadata, super::log_options(true))?;
+        let mut wal = Wal::create(disk, &dir, metadata, wal::Options::default())?;
         wal.append_snapshot(mark)?;
         wal.append(Some(&HardState { commit: Some(mark.index), ..state }), &[])?;
         Ok(wal)

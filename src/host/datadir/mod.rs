@@ -25,12 +25,3 @@ pub mod prepared;
 pub mod replaced;
 pub mod replay;
 pub mod swap;
-
-use lockstep_core::wal;
-
-/// The options of a log on a real disk. The tests set `LOCKSTEP_SMALL_SEGMENTS=1`: they start thousands of members, and
-/// each new member fills a segment with zeros.
-pub fn log_options(sync: bool) -> wal::Options {
-    let are_small = std::env::var_os("LOCKSTEP_SMALL_SEGMENTS").is_some_and(|value| value == "1");
-    wal::Options { segment_bytes: if are_small { 4 << 20 } else { wal::Options::default().segment_bytes }, sync }
-}

@@ -14,6 +14,7 @@ use lockstep_core::member::repair::files::Files;
 use lockstep_core::member::repair::rejoin::{self, Admission};
 use lockstep_core::ports::dice::SeededDice;
 use lockstep_core::ports::disk::Disk;
+use lockstep_core::wal;
 use lockstep_core::{ETCD_VERSION, VERSION, mvcc};
 use lockstep_host::net::dialer::Dialer;
 use tracing::{info, warn};
@@ -157,7 +158,7 @@ fn boot_config(Repairs { config, files, .. }: &Repairs<'_>, forces: bool) -> boo
         joins: false,
         force_new_cluster: forces,
         wal_dir: files.wal_dir.clone(),
-        wal: lockstep_host::datadir::log_options(!config.unsafe_no_fsync),
+        wal: wal::Options { sync: !config.unsafe_no_fsync, ..Default::default() },
         store: mvcc::Options::default(),
         raft: boot::RaftConfig {
             election_ticks: (config.election_ms / config.heartbeat_ms) as usize,
@@ -229,10 +230,7 @@ async fn identify_cluster(
         return enter(repairs, Local { member_id, cluster_id }, members.into_iter().map(remote), boot_config).await;
     }
     if !config.joins {
-        identify_initial_members(repairs, config, boot_config).await?;
-        let others = boot_config.initial_members.iter().filter(|member| member.id != boot_config.member_id);
-        let others = Vec::from_iter(others.cloned().map(remote));
-        boot_config.joins = is_restored(dialer, boot_config.cluster_id, &others).await;
+        let others = identify_initial_members(repairs, config, boot_config).await?;
         if !config.auto_rejoin
             && let Err(reason) = repairs.check_archive().await
         {
@@ -297,12 +295,12 @@ fn local(boot_config: &boot::Config) -> Local {
     Local { member_id: boot_config.member_id, cluster_id: boot_config.cluster_id }
 }
 
-/// Determines the initial members from the flags.
+/// Determines the initial members from the flags, and whether they have restored data. Returns the other ones.
 async fn identify_initial_members(
     repairs: &Repairs<'_>,
     config: &Config,
     boot_config: &mut boot::Config,
-) -> Result<(), String> {
+) -> Result<Vec<RemoteMember>, String> {
     let asked = config.clone();
     let bootstrap = tokio::task::spawn_blocking(move || asked.bootstrap()).await.map_err(|e| e.to_string())??;
     let initial_members = bootstrap.members.iter().map(|m| Member {
@@ -319,7 +317,15 @@ async fn identify_initial_members(
     let foreign = ForeignCluster::Tolerate { token: &config.initial_cluster_token };
     let (dialer, local, members) =
         (peer::with_default_limit(repairs.dialer), local(boot_config), &boot_config.initial_members);
-    repairs.hear_callers(local, members, ask_peers(&dialer, local, members, foreign)).await
+    let others = Vec::from_iter(members.iter().filter(|member| member.id != local.member_id).cloned().map(remote));
+    // Founders that asked without answering would wait for each other.
+    let asking = async {
+        let restored = is_restored(repairs.dialer, local.cluster_id, &others);
+        let (asked, is_restored) = tokio::join!(ask_peers(&dialer, local, members, foreign), restored);
+        asked.map(|()| is_restored)
+    };
+    boot_config.joins = repairs.hear_callers(local, members, asking).await?;
+    Ok(others)
 }
 
 /// Compares a booted member with its peers, before it takes part in the cluster.

@@ -17,6 +17,7 @@ use lockstep_core::member::repair::helper::{Help, later};
 use lockstep_core::member::repair::rejoin::{Admission, Applicant, Presence};
 use lockstep_core::member::repair::{DOCTOR, Flags, Obstacle, Part, with_doctor};
 use lockstep_core::ports::clock;
+use lockstep_core::wal;
 use lockstep_host::net::acceptor::Acceptor;
 use lockstep_host::net::dialer::Dialer;
 use lockstep_host::net::initial_cluster;
@@ -64,7 +65,7 @@ impl Repairs<'_> {
         error!(error = reason, "the data of this member is damaged; asking its peers for help");
         let presence = Presence { nonce: setup.applicant.nonce, founds: None, has_data: true };
         let listener = PreBootListener::shared(presence, self.tickets.clone());
-        let options = lockstep_host::datadir::log_options(!self.config.unsafe_no_fsync);
+        let options = wal::Options { sync: !self.config.unsafe_no_fsync, ..Default::default() };
         let repaired = async {
             if symptom == Symptom::OldCopy {
                 let log_end = self.log_end().await?;
@@ -114,12 +115,12 @@ impl Repairs<'_> {
 
     /// Listens for callers while an empty member is `asking` the other `initial` members. The error says why it must
     /// not start as one of them.
-    pub(super) async fn hear_callers(
+    pub(super) async fn hear_callers<T>(
         &self,
         local: Local,
         initial: &[Member],
-        asking: impl Future<Output = Result<(), String>>,
-    ) -> Result<(), String> {
+        asking: impl Future<Output = Result<T, String>>,
+    ) -> Result<T, String> {
         let presence = Presence { nonce: random_seed(), founds: Some(local.cluster_id), has_data: false };
         let listener = PreBootListener::shared(presence, self.tickets.clone());
         // With the first flag, the member has listened already. The second is for tests, which start often.
@@ -135,9 +136,10 @@ impl Repairs<'_> {
             }
             Ok(())
         };
-        self.present(&listener, try_join(asking, listening)).await?;
+        let (answer, ()) = self.present(&listener, try_join(asking, listening)).await?;
         let callers = std::mem::take(&mut listener.lock().callers);
-        callers.iter().filter(|_| listens).try_for_each(|caller| caller.admits(local, initial)).map_err(with_doctor)
+        callers.iter().filter(|_| listens).try_for_each(|caller| caller.admits(local, initial)).map_err(with_doctor)?;
+        Ok(answer)
     }
 
     async fn log_end(&self) -> Result<Option<LogEnd>, String> {
@@ -258,11 +260,10 @@ impl Repairs<'_> {
         tokio::task::spawn_blocking(check).await.map_err(|error| error.to_string())?
     }
 
-    /// The free space of the data directory that the log will not take at once.
+    /// The free space of the data directory that the first segments of the log will not take.
     fn free_bytes(&self) -> Option<u64> {
         let free_bytes = lockstep_host::os::disk::free_bytes(&self.config.member_dir()).ok()?;
-        let log_bytes =
-            if self.config.wal_dir.is_none() { lockstep_host::datadir::log_options(true).segment_bytes } else { 0 };
+        let log_bytes = if self.config.wal_dir.is_none() { wal::Options::default().bytes_of(3) } else { 0 };
         Some(free_bytes.saturating_sub(log_bytes))
     }
 

@@ -741,11 +741,7 @@ impl Machines {
         let mut shell = Command::new("/usr/bin/timeout");
         // A command that hangs must fail its test.
         shell.args(["180", "/bin/bash", "-c", &script]).current_dir(root.join("root")).env_clear().env("PATH", path);
-        shell
-            .env("HOST_ROOT", &root)
-            .env("ROOTS", self.dir.path())
-            .env("LC_ALL", "C")
-            .envs(crate::util::process::segment_size());
+        shell.env("HOST_ROOT", &root).env("ROOTS", self.dir.path()).env("LC_ALL", "C");
         // A busy machine can take longer than the defaults of 5 s and 2 s. Logins have the second one.
         shell.env("ETCDCTL_COMMAND_TIMEOUT", "20s").env("ETCDCTL_DIAL_TIMEOUT", "20s");
         // The members of all sections share one disk, whose delays would cause elections.

@@ -47,7 +47,6 @@ type Kv = KvClient<Channel>;
 fn prepare(count: usize) -> Cluster {
     let flags: &[&str] = if count == 1 { &["--heartbeat-interval=100", STEADY] } else { &[] };
     let mut cluster = Cluster::prepare(Kind::Lockstepd, count, flags).expect("lockstepd is built");
-    cluster.members.iter_mut().for_each(Member::use_full_segments);
     if let Some(program) = std::env::var_os("LOCKSTEP_DURABILITY_SERVER") {
         cluster.members.iter_mut().for_each(|member| member.run_as(program.as_ref()));
     }

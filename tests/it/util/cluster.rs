@@ -15,7 +15,7 @@ use super::client::Client;
 use super::http::http_get;
 use super::oracle::Etcd;
 use super::port::Port;
-use super::process::{Process, SMALL_SEGMENTS, lockstepd, read_log, wait_all_idle};
+use super::process::{Process, lockstepd, read_log, wait_all_idle};
 use super::request::{get, put};
 use super::wait::eventually;
 
@@ -273,11 +273,6 @@ impl Member {
     /// Sets a variable from the next start on.
     pub fn set_env(&mut self, name: &str, value: &str) {
         self.env.push((name.to_owned(), value.to_owned()));
-    }
-
-    /// From the next start on, new segments of the log have their real size.
-    pub fn use_full_segments(&mut self) {
-        self.set_env(SMALL_SEGMENTS, "0");
     }
 
     /// Makes the member serve clients and peers with TLS from the next start on, with the files of `settings`. Clients

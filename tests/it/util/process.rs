@@ -12,9 +12,6 @@ use tempfile::TempPath;
 
 use super::wait::{PATIENCE, eventually};
 
-/// The Makefile sets this variable, except for `make soak`. Logs then have segments of 4 MiB.
-pub const SMALL_SEGMENTS: &str = "LOCKSTEP_SMALL_SEGMENTS";
-
 /// The path of the server under test.
 pub fn lockstepd() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_lockstepd"))
@@ -24,15 +21,10 @@ pub fn lockstepctl() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_lockstepctl"))
 }
 
-/// The variable that a cleared environment gets back.
-pub fn segment_size() -> Option<(&'static str, String)> {
-    std::env::var(SMALL_SEGMENTS).ok().map(|value| (SMALL_SEGMENTS, value))
-}
-
-/// A command that runs in `dir` with the environment `env`, and [`segment_size`].
+/// A command that runs in `dir` with the environment `env`.
 pub fn command(program: &Path, dir: &Path, args: &[&str], env: &[(&str, &str)]) -> Command {
     let mut command = Command::new(program);
-    command.args(args).current_dir(dir).env_clear().envs(segment_size());
+    command.args(args).current_dir(dir).env_clear();
     command.envs(env.iter().copied().collect::<BTreeMap<_, _>>());
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command

@@ -6,7 +6,6 @@ use std::net::TcpListener;
 use super::*;
 use crate::recovery::one_command::at;
 use crate::recovery::replace::add_learner;
-use crate::util::process::SMALL_SEGMENTS;
 use crate::util::volume::Volume;
 
 const LAX: &str = "--strict-reconfig-check=false";
@@ -158,7 +157,6 @@ fn a_new_cluster_whose_flags_name_one_member_of_another_does_not_join_that() {
 fn damaged_files_make_way_on_a_disk_that_is_too_small_for_two_members() {
     let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[REJOIN, LAX]).expect("lockstepd");
     let Some(volume) = Volume::tmpfs(&cluster.members[2].data_dir, 64) else { return };
-    cluster.members[2].set_env(SMALL_SEGMENTS, "1");
     volume.share_with(&mut cluster.members[2]);
     cluster.start_all();
     (0..4).for_each(|n| cluster.set(2, n.to_string(), noise(1 << 20)));
@@ -177,7 +175,6 @@ fn damaged_files_make_way_on_a_disk_that_is_too_small_for_two_members() {
 fn a_second_repair_needs_space_for_only_two_stores() {
     let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[]).expect("lockstepd");
     let Some(volume) = Volume::tmpfs(&cluster.members[2].data_dir, 64) else { return };
-    cluster.members[2].set_env(SMALL_SEGMENTS, "1");
     volume.share_with(&mut cluster.members[2]);
     cluster.start_all();
     (0..4).for_each(|n| cluster.set(2, n.to_string(), noise(1 << 20)));

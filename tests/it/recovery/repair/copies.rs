@@ -4,7 +4,6 @@ use std::fs;
 
 use super::*;
 use crate::recovery::replace::add_learner;
-use crate::util::process::SMALL_SEGMENTS;
 
 /// A sole voter uses its term again for certain. Its log overtakes the follower's, so Raft finds no conflict.
 #[test]
@@ -51,7 +50,6 @@ fn copies_without_an_election_between_them_start() {
 #[test]
 fn segments_of_an_earlier_copy_are_removed_only_if_the_store_has_their_entries() {
     let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[]).expect("lockstepd");
-    cluster.members[0].set_env(SMALL_SEGMENTS, "1");
     let path = |dir: &Path, sequence: u64| dir.join(WAL_DIR).join(format!("{sequence:016x}.seg"));
     let [early, late] = ["early", "late"].map(|name| cluster.dir().join(name));
     cluster.start_all();
