@@ -46,6 +46,28 @@ fn a_leader_stays_if_all_disks_are_slow() {
     }
 }
 
+/// Five members need a round of heartbeats for each read, and all their disks are busy.
+#[test]
+fn a_read_waits_for_no_fsync() {
+    for (members, fsync_ms) in [(3, 20), (3, 80), (5, 40), (5, 80)] {
+        let puts =
+            String::from_iter((0..200).map(|n| format!("{}ms client {} at 1 put k {n}\n", 3_000 + 7 * n, 2 + n % 30)));
+        let gets = (0..30).map(|n| format!("{}ms client 1 at {} get other\n", 3_300 + 31 * n, 1 + n % members));
+        let text = format!(
+            "members {members}\nuntil 12s\nknob clients 32\n2.5s slow-disks by {fsync_ms}ms for 4s\n{puts}{}",
+            String::from_iter(gets)
+        );
+        let scenario = Scenario::parse(&text).expect("a scenario");
+        let report = run(Script::Scenario(scenario), Options { keep_timeline: true, ..Options::default() });
+        assert_eq!(report.verdict, Verdict::Ok);
+        let operations = report.timeline.expect("it was to be kept").operations;
+        let waits =
+            operations.iter().filter(|get| get.client == 1).map(|get| get.to_us.expect("an answer") - get.from_us);
+        let longest_us = waits.max().expect("reads");
+        assert!(longest_us < 10_000, "{longest_us} µs with {members} members, and fsyncs of {fsync_ms} ms");
+    }
+}
+
 #[test]
 fn timers_do_not_pile_up_behind_a_late_step_of_apply() {
     for step in 1..=3 {

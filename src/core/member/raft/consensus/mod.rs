@@ -853,6 +853,10 @@ impl Consensus {
             if vote_is_durable || self.has_taken_part() {
                 at_once.extend(held.extract_if(.., |message| is_request(message)));
             }
+            // Reads wait for the response to a heartbeat, which promises only that this member has no later term.
+            if vote_is_durable {
+                at_once.extend(held.extract_if(.., |it| it.r#type() == raftpb::MessageType::MsgHeartbeatResp));
+            }
             if !at_once.is_empty() {
                 effects.push(Effect::Send(at_once));
             }
