@@ -17,6 +17,10 @@ pub(super) struct LogThread {
     /// The estimated number of entries in the next batch. Before the next sync, the thread waits briefly for this
     /// many entries.
     expected_entries: usize,
+    /// Rises with each wait for more entries that was in vain, and falls with each other one.
+    misses: u32,
+    /// So many further waits are left out.
+    skips: u32,
 }
 
 /// Before a sync, the log thread may wait for more entries, so that the same sync covers them. The time limit of
@@ -25,6 +29,8 @@ pub(super) struct LogThread {
 const GATHER_PART: u32 = 4;
 const GATHER_LIMIT: Duration = Duration::from_millis(5);
 const GATHER_WORTH: Duration = Duration::from_micros(100);
+/// While the waits are in vain, only one in 2 to this power is tried.
+const MOST_MISSES: u32 = 5;
 
 /// Whether this work writes a new term, vote or snapshot mark, but no entries. An election may depend on this write,
 /// so the thread does not wait for more entries before it syncs.
@@ -38,7 +44,7 @@ fn entries_of(work: &[ToLog]) -> usize {
 
 impl LogThread {
     pub(super) fn new(stage: LogStage, wires: Wires) -> LogThread {
-        LogThread { stage, wires, out: Vec::new(), last_sync: Duration::ZERO, expected_entries: 0 }
+        LogThread { stage, wires, out: Vec::new(), last_sync: Duration::ZERO, expected_entries: 0, misses: 0, skips: 0 }
     }
 
     pub(super) fn run(mut self, inbox: Receiver<ToLog>) {
@@ -125,17 +131,25 @@ impl LogThread {
     /// If syncs are slow, waits briefly for the next requests of the clients whose entries were in the last sync.
     /// Without this wait, about half of these requests would arrive just after the next sync has begun. They would
     /// have to wait for that sync and for the following one.
-    fn gather(&self, inbox: &Receiver<ToLog>, waiting: &mut Vec<ToLog>) {
-        let limit = (self.last_sync / GATHER_PART).min(GATHER_LIMIT);
-        if limit < GATHER_WORTH || waiting.iter().any(is_urgent) {
+    /// Independent writers do not follow their responses, and gain nothing by the wait.
+    fn gather(&mut self, inbox: &Receiver<ToLog>, waiting: &mut Vec<ToLog>) {
+        let (limit, at_first) = ((self.last_sync / GATHER_PART).min(GATHER_LIMIT), entries_of(waiting));
+        if limit < GATHER_WORTH || at_first >= self.expected_entries || waiting.iter().any(is_urgent) {
+            return;
+        }
+        if self.skips > 0 {
+            self.skips -= 1;
             return;
         }
         let until = StdInstant::now() + limit;
         while entries_of(waiting) < self.expected_entries {
             let before = waiting.len();
             if inbox.take(waiting, Some(until)).is_err() || waiting.len() == before {
-                return;
+                break;
             }
         }
+        let is_in_vain = 2 * (entries_of(waiting) - at_first) <= self.expected_entries - at_first;
+        self.misses = if is_in_vain { (self.misses + 1).min(MOST_MISSES) } else { self.misses.saturating_sub(1) };
+        self.skips = if is_in_vain { (1 << self.misses) - 1 } else { 0 };
     }
 }
