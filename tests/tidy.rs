@@ -164,7 +164,7 @@ const STATICS: &[&str] = &[
     // Constants.
     "FIRST_BEAT", "METHODS", "POLICY",
     // Of a thread or a task.
-    "ATTEMPTS", "CALL", "HERE", "OTHERS", "READS", "SHARD", "START", "THREADS",
+    "ATTEMPTS", "CALL", "HERE", "POOL", "SHARD", "START", "THREADS",
     // The log and the profiler of the process.
     "IN_HANDLER", "IS_ON", "ONE_AT_A_TIME", "OUTPUTS", "RECORDING", "STATE", "SWITCH",
     // Of the program `lockstepd`, and of released functions that take no member.

@@ -86,3 +86,12 @@ fn overwrite_arguments(line: &[u8], shown: &[u8]) -> Option<()> {
     memory.read_exact_at(&mut found, start).ok().filter(|()| found == line)?;
     memory.write_all_at(shown, start).ok()
 }
+
+/// Where the kernel's setting is `always`, each touched byte of the heap would take 2 MiB. Children inherit this.
+pub fn refuse_huge_pages() {
+    // SAFETY: the call has no pointers. If it fails, the process only takes more memory.
+    #[cfg(target_os = "linux")]
+    unsafe {
+        libc::prctl(libc::PR_SET_THP_DISABLE, 1_usize, 0_usize, 0_usize, 0_usize);
+    }
+}

@@ -1,9 +1,9 @@
-//! A bounded pool of threads for blocking work. If such work ran on a thread that serves clients, it would delay all
+//! The member's bounded pool of threads for blocking work. On a thread that serves clients, such work would delay all
 //! clients of this thread.
 //!
 //! The reads of all clients take turns by caller and cost, which limits the memory and the cores that they use. One
 //! connection may take all turns that are free. Long reads have turns of their own, so a short one never waits for
-//! their end. Other work has a few turns for each thread that serves clients, and takes no thread from the reads.
+//! their end. Other work has turns of its own, too, and takes no thread from the reads.
 //!
 //! Dropping a [`BlockingJob`] cancels the job if it has not begun.
 
@@ -13,6 +13,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use lockstep_core::member::fair::Flow;
+use tokio::runtime::Handle;
 use tokio::task::{JoinError, JoinHandle};
 
 use super::turns::Turns;
@@ -20,23 +21,29 @@ use super::turns::Turns;
 /// The reads at a time, for each core. Short ones often wait for the disk.
 const SHORT_READS: usize = 3;
 const LONG_READS: usize = 1;
-/// The other jobs at a time, for each thread that serves clients.
-const OTHER_JOBS: usize = 5;
+/// Further cores add no reads, because each takes memory.
+const MOST_CORES: usize = 16;
+/// The other jobs of clients at a time.
+const OTHER_JOBS: usize = 16;
+/// The threads for what a thread that serves clients starts without a turn, such as the lookup of a client's name.
+pub(super) const SPARE_THREADS: usize = 4;
 /// A read of a higher cost is long.
 const SHORT_COST: u64 = 8 << 20;
 
 thread_local! {
     /// The thread belongs to one member, and ends with it. A thread that serves no clients has turns of its own.
-    static READS: RefCell<Reads> = RefCell::new(Reads::for_cores(1));
-    /// `None` on a thread that serves no clients. The member's own jobs must not wait for one that hangs.
-    static OTHERS: RefCell<Option<Turns>> = const { RefCell::new(None) };
+    static POOL: RefCell<Pool> = RefCell::new(Pool::for_cores(1));
 }
 
-/// The turns for short and for long reads. Clones share them.
+/// The turns and the threads of a member. Clones share them.
 #[derive(Clone)]
-pub(super) struct Reads {
-    turns: [Turns; 2],
+pub(super) struct Pool {
+    /// For short and for long reads.
+    reads: [Turns; 2],
+    others: Turns,
     cores: usize,
+    /// The runtime that has the threads. `None` stands for that of a thread that serves no clients.
+    pub runtime: Option<Handle>,
 }
 
 /// Who waits for a read, and what it costs.
@@ -51,26 +58,28 @@ pub(crate) struct Share {
 #[derive(Debug)]
 pub(crate) struct BlockingJob<T>(JoinHandle<T>);
 
-impl Reads {
-    pub(super) fn for_cores(cores: usize) -> Reads {
-        Reads { turns: [SHORT_READS, LONG_READS].map(|reads| Turns::new((reads * cores) as u64)), cores }
+impl Pool {
+    pub(super) fn for_cores(cores: usize) -> Pool {
+        let cores = cores.min(MOST_CORES);
+        let reads = [SHORT_READS, LONG_READS].map(|reads| Turns::new((reads * cores) as u64));
+        Pool { reads, others: Turns::new(OTHER_JOBS as u64), cores, runtime: None }
     }
 
-    /// The most threads of a pool. A job that has a turn finds one.
+    /// A job that has a turn finds one of these. If the system refuses a thread, the job waits for one that exists.
     pub(super) fn threads(&self) -> usize {
-        (SHORT_READS + LONG_READS) * self.cores + OTHER_JOBS
+        (SHORT_READS + LONG_READS) * self.cores + OTHER_JOBS + SPARE_THREADS
     }
 
-    /// The reads of the calling thread take these turns from now on.
+    /// The jobs of the calling thread run here from now on.
     pub(super) fn use_here(self) {
-        READS.set(self);
-        OTHERS.set(Some(Turns::new(OTHER_JOBS as u64)));
+        POOL.set(self);
     }
 }
 
 pub(crate) fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> BlockingJob<T> {
-    match OTHERS.with_borrow(Clone::clone) {
+    match POOL.with_borrow(|pool| pool.runtime.as_ref().map(|_| pool.others.clone())) {
         Some(turns) => run_with(turns, Share { flow: Flow::MEMBER, cost: 1 }, work),
+        // The member's own jobs must not wait for one that hangs.
         None => BlockingJob(tokio::task::spawn_blocking(work)),
     }
 }
@@ -79,7 +88,7 @@ pub(crate) fn run_in_turn<T: Send + 'static>(
     share: Share,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> BlockingJob<T> {
-    run_with(READS.with_borrow(|reads| reads.turns[usize::from(share.cost > SHORT_COST)].clone()), share, work)
+    run_with(POOL.with_borrow(|pool| pool.reads[usize::from(share.cost > SHORT_COST)].clone()), share, work)
 }
 
 fn run_with<T: Send + 'static>(
@@ -87,9 +96,10 @@ fn run_with<T: Send + 'static>(
     share: Share,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> BlockingJob<T> {
+    let runtime = POOL.with_borrow(|pool| pool.runtime.clone()).unwrap_or_else(Handle::current);
     // The job itself holds its turn, because it cannot be stopped when its client leaves.
-    let start = |turn| {
-        BlockingJob(tokio::task::spawn_blocking(move || {
+    let start = move |turn| {
+        BlockingJob(runtime.spawn_blocking(move || {
             let _turn = turn;
             work()
         }))

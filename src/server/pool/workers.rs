@@ -19,7 +19,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 
 use super::beat;
-use super::blocking::Reads;
+use super::blocking::{Pool, SPARE_THREADS};
 use super::spread::{Load, Spread};
 
 /// A handle to the threads that serve clients. Clones are cheap, and the threads end when the last clone is
@@ -32,7 +32,7 @@ struct Shared {
     /// The number of tasks of [`Workers::spawn`] on each thread.
     tasks: Vec<Arc<AtomicUsize>>,
     placing: Mutex<Placing>,
-    reads: Reads,
+    pool: Pool,
     alive: watch::Sender<()>,
 }
 
@@ -59,18 +59,21 @@ impl Workers {
     }
 
     fn with(count: usize, started: usize, spread: Option<Spread>) -> io::Result<Workers> {
-        let reads = Reads::for_cores(count);
-        let build = |_| Builder::new_current_thread().max_blocking_threads(reads.threads()).enable_all().build();
-        let unstarted = (0..count).map(build).collect::<io::Result<Vec<_>>>()?;
+        let mut pool = Pool::for_cores(count);
+        // The last runtime starts first, and has the threads of the pool.
+        let threads = |number| if number == count { pool.threads() } else { SPARE_THREADS };
+        let build = |number| Builder::new_current_thread().max_blocking_threads(threads(number)).enable_all().build();
+        let unstarted = (1..=count).map(build).collect::<io::Result<Vec<_>>>()?;
+        pool.runtime = unstarted.last().map(|runtime| runtime.handle().clone());
         let handles = unstarted.iter().rev().map(|runtime| runtime.handle().clone()).collect();
-        let workers = Workers::of(handles, Placing { unstarted, spread, turn: 0 }, reads);
+        let workers = Workers::of(handles, Placing { unstarted, spread, turn: 0 }, pool);
         (0..started).try_for_each(|_| workers.0.start_thread(&mut workers.0.placing.lock()))?;
         Ok(workers)
     }
 
-    fn of(handles: Vec<Handle>, placing: Placing, reads: Reads) -> Workers {
+    fn of(handles: Vec<Handle>, placing: Placing, pool: Pool) -> Workers {
         let tasks = handles.iter().map(|_| Arc::default()).collect();
-        Workers(Arc::new(Shared { handles, tasks, placing: Mutex::new(placing), reads, alive: watch::Sender::new(()) }))
+        Workers(Arc::new(Shared { handles, tasks, placing: Mutex::new(placing), pool, alive: watch::Sender::new(()) }))
     }
 
     /// Runs a task on one of the threads.
@@ -131,10 +134,10 @@ impl Shared {
         let number = self.handles.len() - placing.unstarted.len() + 1;
         let (hand_over, handed) = std::sync::mpsc::channel::<Runtime>();
         let mut gone = self.alive.subscribe();
-        let reads = self.reads.clone();
+        let pool = self.pool.clone();
         std::thread::Builder::new().name(format!("serve-{number}")).spawn(move || {
             let Ok(runtime) = handed.recv() else { return };
-            reads.use_here();
+            pool.use_here();
             // `changed` returns when the sender, `alive`, is dropped, and not before, because nothing is ever sent.
             let _ = runtime.block_on(gone.changed());
             runtime.shutdown_background();
@@ -159,5 +162,5 @@ impl Drop for Counted {
 
 /// Workers without threads: their tasks run on the caller's runtime, and follow its clock.
 pub fn on_current_runtime() -> Workers {
-    Workers::of(vec![Handle::current()], Placing { unstarted: Vec::new(), spread: None, turn: 0 }, Reads::for_cores(1))
+    Workers::of(vec![Handle::current()], Placing { unstarted: Vec::new(), spread: None, turn: 0 }, Pool::for_cores(1))
 }
