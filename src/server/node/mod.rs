@@ -180,6 +180,7 @@ pub(crate) struct Parts {
     pub upkeep: Upkeep,
     pub leases: Leases,
     pub registries: Registries,
+    pub v2: V2,
 }
 
 impl Node {
@@ -203,7 +204,7 @@ impl Node {
             leases: parts.leases,
             registries: parts.registries,
             fairness: Fairness::default(),
-            v2: V2::default(),
+            v2: parts.v2,
             mending: Mending::default(),
             programs: Programs::default(),
         }

@@ -1,6 +1,6 @@
 //! Requests and watches of the v2 API, between the pages in `src/server/v2/` and the apply thread, which has the tree.
 //!
-//! Writes go through the log. Reads ask the apply thread, those with `quorum` after a read-index round. The apply
+//! Writes go through the log. Reads take the tree's lock, those with `quorum` after a read-index round. The apply
 //! thread passes the events of each watcher to a queue of limited length. A client that does not read its stream so
 //! loses the watch, and holds no memory beyond that.
 
@@ -11,12 +11,12 @@ use std::task::{Context, Poll};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::Stream;
-use lockstep_core::member::apply::v2::{News, Question};
+use lockstep_core::member::apply::v2::{News, Question, Tree};
 use lockstep_core::member::apply::{Input, Response};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, cost};
 use lockstep_core::member::membership::generation::Generation;
-use lockstep_core::member::v2::{Answer, Code, Counts, Error, Event, Watch};
+use lockstep_core::member::v2::{Answer, Code, Counts, Error, Event, Found, Watch};
 use lockstep_proto::etcdserverpb::{AlarmType, InternalRaftRequest, V2Request};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -33,7 +33,7 @@ const QUEUE: usize = 100;
 pub(crate) struct V2 {
     queues: Mutex<HashMap<u64, Queue>>,
     next_expiry: watch::Sender<Option<i64>>,
-    counts: Mutex<Counts>,
+    tree: Tree,
 }
 
 struct Queue {
@@ -97,15 +97,13 @@ pub(crate) struct Wanted {
     pub since: u64,
 }
 
-impl Default for V2 {
-    fn default() -> V2 {
-        V2 { queues: Mutex::default(), next_expiry: watch::Sender::new(None), counts: Mutex::default() }
-    }
-}
-
 impl V2 {
+    pub(crate) fn new(tree: Tree) -> V2 {
+        V2 { queues: Mutex::default(), next_expiry: watch::Sender::new(None), tree }
+    }
+
     pub(crate) fn counts(&self) -> Counts {
-        *self.counts.lock()
+        self.tree.counts()
     }
 
     /// The time at which the next key expires, in nanoseconds of Unix time.
@@ -173,16 +171,20 @@ impl Node {
         Ok(request)
     }
 
-    /// Asks this member's tree.
-    pub(crate) async fn v2_ask(&self, question: Question) -> Result<Answer, Error> {
-        self.v2_ask_as(self.registries.next_id(), question).await
-    }
-
-    /// Asks this member's tree as soon as it has all changes that were complete before. etcd writes an entry to the log
-    /// for such a read. Here, a cluster whose clients only read could then not return to an earlier release.
-    pub(crate) async fn v2_ask_newest(&self, question: Question) -> Result<Answer, Error> {
-        self.confirm().await.map_err(cluster_error)?;
-        self.v2_ask(question).await
+    /// Reads this member's tree; with `is_newest`, as soon as it has all changes that were complete before. etcd writes
+    /// an entry to the log for such a read. Here, a cluster whose clients only read could then not return to an earlier
+    /// release.
+    pub(crate) async fn v2_get(&self, path: Vec<u8>, is_newest: bool) -> Result<Found, Error> {
+        if is_newest {
+            self.confirm().await.map_err(cluster_error)?;
+        }
+        if let Some(found) = (!self.is_stopping()).then(|| self.v2.tree.try_get(&path)).flatten() {
+            return found;
+        }
+        match self.v2_ask_as(self.registries.next_id(), Question::Get { path }).await? {
+            Answer::Found(found) => Ok(found),
+            other => unreachable!("the tree was asked for a key and says {other:?}"),
+        }
     }
 
     /// Begins a watch. Returns the tree's index, and the event of the past or the events from now on.
@@ -204,7 +206,6 @@ impl Node {
 
     /// Receives what has changed in the tree. Called by the apply thread.
     pub(crate) fn v2_changed(&self, news: News) {
-        *self.v2.counts.lock() = news.counts;
         self.v2.next_expiry.send_if_modified(|known| std::mem::replace(known, news.next_expiry) != news.next_expiry);
         if news.notices.is_empty() {
             return;

@@ -151,6 +151,7 @@ impl Running {
             cluster_id,
             max_request_bytes: config.max_request_bytes as usize,
             txn_limits: config.txn_limits,
+            v2: node::v2::V2::new(applier.v2_tree()),
             request_timeout: request_timeout(config),
             telemetry: telemetry.clone(),
             dialer: dialer.clone(),

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use lockstep_core::member::apply::v2::Question;
 use lockstep_core::member::fair::Flow;
 use lockstep_core::member::v2::{Answer, Error, Event, Found};
 use lockstep_proto::etcdserverpb::V2Request;
@@ -35,15 +34,7 @@ impl Api {
         if let Some(keys) = &self.v3_keys {
             return keys.read(&path, is_recursive, is_newest).await;
         }
-        let question = Question::Get { path };
-        let answer = match is_newest {
-            true => self.node.v2_ask_newest(question).await?,
-            false => self.node.v2_ask(question).await?,
-        };
-        match answer {
-            Answer::Found(found) => Ok((found, Permit::default())),
-            other => unreachable!("the tree was asked for a key and says {other:?}"),
-        }
+        Ok((self.node.v2_get(path, is_newest).await?, Permit::default()))
     }
 
     /// Writes to the v3 store take their turns there.

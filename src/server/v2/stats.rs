@@ -5,8 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
-use lockstep_core::member::apply::v2::Question;
-use lockstep_core::member::v2::{Answer, Tally};
+use lockstep_core::member::v2::Tally;
 use lockstep_host::golang::v2::time;
 use lockstep_host::golang::{format_duration, json_string};
 use parking_lot::Mutex;
@@ -158,7 +157,7 @@ pub(super) async fn answer(api: &Api, page: &[u8], method: &Method) -> Response 
         b"self" => json(StatusCode::OK, api.stats.of_member(&api.node)),
         b"leader" if api.node.status().leader != api.node.member_id => not_leader(),
         b"leader" => json(StatusCode::OK, api.stats.of_leader(&api.node)),
-        _ => store(api).await,
+        _ => store(api),
     }
 }
 
@@ -166,15 +165,8 @@ fn not_leader() -> Response {
     json(StatusCode::FORBIDDEN, "{\"message\":\"not current leader\"}")
 }
 
-async fn store(api: &Api) -> Response {
-    let counts = match api.node.v2_ask(Question::Counts).await {
-        Ok(Answer::Counts(counts)) => counts,
-        Ok(other) => unreachable!("the tree was asked for its counts and says {other:?}"),
-        Err(error) => {
-            let status = StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-            return json(status, super::print::error(&error));
-        }
-    };
+fn store(api: &Api) -> Response {
+    let counts = api.node.v2.counts();
     let tallies = [
         ("gets", counts.gets),
         ("sets", counts.sets),

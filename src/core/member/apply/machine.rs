@@ -26,7 +26,6 @@ use crate::member::membership::generation::Rules;
 use crate::member::membership::{DEFAULT_MAX_LEARNERS, Membership, replica};
 use crate::member::raft::SnapshotMeta;
 use crate::member::tenants::Tenants;
-use crate::member::v2::State as V2State;
 use crate::member::{portable, skip};
 use crate::mvcc::read::Error as StoreError;
 use crate::mvcc::{Batch, Bucket, CompactProgress, Pass, Store, View, WriteTxn};
@@ -39,7 +38,7 @@ pub struct Applier {
     alarms: Alarms,
     fence: Fence,
     auth: Arc<Auth>,
-    v2: Box<V2State>,
+    v2: v2::Tree,
     tenants: Arc<Tenants>,
     /// See [`Applier::set_deferring`].
     sweep_keys: Option<usize>,
@@ -94,7 +93,7 @@ impl Applier {
         let alarms = Alarms::load(&store)?;
         let mut auth = Arc::new(Auth::load(&store)?);
         auth.follow(membership.common_rules());
-        let v2 = v2::load(&store.view())?;
+        let v2 = v2::Tree::new(*v2::load(&store.view())?);
         Ok(Applier {
             tenants: Arc::new(Tenants::load(&mut store)?),
             fence: Fence::load(&store)?,
@@ -126,6 +125,11 @@ impl Applier {
         })
     }
 
+    /// The keys of the v2 API, also after a snapshot has replaced them.
+    pub fn v2_tree(&self) -> v2::Tree {
+        self.v2.clone()
+    }
+
     /// Returns the first effects after boot. They publish the initial view, and request a compaction step, because
     /// a crash may have interrupted a compaction.
     pub fn start(&mut self) -> Vec<Effect> {
@@ -137,7 +141,7 @@ impl Applier {
             Effect::Membership(self.membership.clone()),
             Effect::Publish { view: self.store.publish(self.applied), changes: Arc::default() },
             Effect::Alarms(self.alarms.list(AlarmType::None as i32)),
-            Effect::V2(v2::news(&mut self.v2)),
+            Effect::V2(v2::news(&mut self.v2.lock())),
             Effect::Compacting,
         ];
         effects.extend(self.fence.obsolete_log(&self.membership, self.applied).map(Effect::ObsoleteLog));
@@ -153,7 +157,7 @@ impl Applier {
         let (min_lease_ttl_s, replica) = (self.min_lease_ttl_s, self.replica);
         let defragmenting = std::mem::take(&mut self.defragmenting);
         let mut next = Applier { quota_bytes, replica, min_lease_ttl_s, portions, ..Applier::new(store)? };
-        next.v2.succeed(*std::mem::take(&mut self.v2));
+        next.v2.succeed(&self.v2);
         let logged_out = Arc::make_mut(&mut next.auth).succeed(&self.auth);
         Arc::make_mut(&mut next.membership).succeed(&self.membership);
         Arc::make_mut(&mut next.membership).keep_history(&mut next.store, &self.membership);
@@ -374,12 +378,12 @@ impl Applier {
                 step.visible = true;
             }
             Input::V2 { id, question } => {
-                let answer = Response::V2(Box::new(v2::ask(&mut self.v2, *question)));
+                let answer = Response::V2(Box::new(v2::ask(&mut self.v2.lock(), *question)));
                 step.after.push(Effect::Reply(Reply { id, result: Ok(answer) }));
                 step.v2 = true;
             }
             Input::V2Unwatch { id, key } => {
-                self.v2.unwatch(&key, id);
+                self.v2.lock().unwatch(&key, id);
                 step.v2 = true;
             }
         }
@@ -468,7 +472,7 @@ impl Applier {
     fn raise_v2_index(&mut self, entry: &raftpb::Entry) {
         let steps = v2_steps(entry.data.as_deref().unwrap_or_default());
         if steps > 0 {
-            v2::raise_index(&mut self.v2, &mut self.store, steps);
+            v2::raise_index(&mut self.v2.lock(), &mut self.store, steps);
         }
     }
 
@@ -661,7 +665,7 @@ impl Applier {
             Command::LogIn(request) => self.log_in(request, step).map_err(Into::into),
             Command::V2(request) => {
                 step.v2 = true;
-                Ok(Response::V2(Box::new(v2::apply(&mut self.v2, &mut self.store, request))))
+                Ok(Response::V2(Box::new(v2::apply(&mut self.v2.lock(), &mut self.store, request))))
             }
         };
         Some(result)
@@ -819,7 +823,7 @@ impl Applier {
         effects.extend(step.conf_changes);
         effects.extend(applied);
         if step.v2 {
-            effects.push(Effect::V2(v2::news(&mut self.v2)));
+            effects.push(Effect::V2(v2::news(&mut self.v2.lock())));
         }
         effects.extend(step.after);
         if self.store.sweeps() > 0 && !std::mem::replace(&mut self.sweeping.is_due, true) {

@@ -1,11 +1,14 @@
 //! The keys of the v2 API in the apply machine: log entries change them, and clients of this member read and watch
 //! them. [`crate::member::v2`] has the tree.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use lockstep_proto::etcdserverpb::V2Request;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::interop::v2_store::V2Store;
-use crate::member::v2::{Answer, Counts, Error, Notice, Rows, State, Watch, etcd};
+use crate::member::v2::{Answer, Counts, Error, Found, Notice, Rows, State, Watch, etcd};
 use crate::mvcc::read::Error as StoreError;
 use crate::mvcc::{Bucket, Store, View};
 
@@ -20,7 +23,36 @@ const INDEX: &[u8] = b"lockstepV2Index";
 pub enum Question {
     Get { path: Vec<u8> },
     Watch(Watch),
-    Counts,
+}
+
+/// The tree of the apply machine, which other threads can read. The lock is never held while a disk is awaited.
+#[derive(Clone, Debug)]
+pub struct Tree(Arc<Mutex<State>>);
+
+impl Tree {
+    pub(super) fn new(state: State) -> Tree {
+        Tree(Arc::new(Mutex::new(state)))
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock()
+    }
+
+    /// Takes the place of `former`, with its watchers and its readers.
+    pub(super) fn succeed(&mut self, former: &Tree) {
+        let (mut next, mut place) = (std::mem::take(&mut *self.lock()), former.lock());
+        next.succeed(std::mem::take(&mut place));
+        (*place, *self) = (next, former.clone());
+    }
+
+    /// The answer to [`Question::Get`], unless an entry is changing the tree at the moment.
+    pub fn try_get(&self, path: &[u8]) -> Option<Result<Found, Error>> {
+        Some(self.0.try_lock()?.get(path))
+    }
+
+    pub fn counts(&self) -> Counts {
+        self.lock().counts()
+    }
 }
 
 /// What has changed in a step.
@@ -30,7 +62,6 @@ pub struct News {
     pub notices: Vec<Notice>,
     /// The time at which the next node expires, in nanoseconds of Unix time. The leader then proposes `SYNC`.
     pub next_expiry: Option<i64>,
-    pub counts: Counts,
 }
 
 /// Reads the tree from a view of the store.
@@ -93,12 +124,11 @@ pub(super) fn ask(state: &mut State, question: Question) -> Result<Answer, Error
     match question {
         Question::Get { path } => state.get(&path).map(Answer::Found),
         Question::Watch(watch) => state.watch(watch).map(Answer::Watching),
-        Question::Counts => Ok(Answer::Counts(state.counts())),
     }
 }
 
 pub(super) fn news(state: &mut State) -> News {
-    News { notices: state.take_notices(), next_expiry: state.next_expiry(), counts: state.counts() }
+    News { notices: state.take_notices(), next_expiry: state.next_expiry() }
 }
 
 struct Entries(Vec<(Bucket, Bytes, Bytes)>);

@@ -70,7 +70,6 @@ pub enum Answer {
     /// The nodes whose time was over have been removed.
     Expired,
     Watching(Watching),
-    Counts(Counts),
 }
 
 /// A node that was read, with everything below it.
