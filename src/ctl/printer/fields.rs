@@ -1,6 +1,6 @@
 //! The format `--write-out=fields`: one line for each field of the response, as `"Name" : value`.
 
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 
 use lockstep_core::interop::status::Status;
 use lockstep_core::mvcc::HashKv;
@@ -29,7 +29,7 @@ impl Fields {
         Fields { text: String::new(), hex }
     }
 
-    fn line(&mut self, name: &str, value: impl std::fmt::Display) {
+    fn line(&mut self, name: impl Display, value: impl Display) {
         writeln!(self.text, "\"{name}\" : {value}").expect("a string takes everything");
     }
 
@@ -59,12 +59,17 @@ impl Fields {
     }
 
     fn pair(&mut self, prefix: &str, kv: &KeyValue) {
-        self.quoted(&format!("{prefix}Key"), &kv.key);
-        self.line(&format!("{prefix}CreateRevision"), kv.create_revision);
-        self.line(&format!("{prefix}ModRevision"), kv.mod_revision);
-        self.line(&format!("{prefix}Version"), kv.version);
-        self.quoted(&format!("{prefix}Value"), &kv.value);
-        self.lease(&format!("{prefix}Lease"), kv.lease);
+        let lease = if self.hex { hex16(kv.lease) } else { kv.lease.to_string() };
+        let (key, value) = (quote(&kv.key), quote(&kv.value));
+        let fields: [(&str, &dyn Display); 6] = [
+            ("Key", &key),
+            ("CreateRevision", &kv.create_revision),
+            ("ModRevision", &kv.mod_revision),
+            ("Version", &kv.version),
+            ("Value", &value),
+            ("Lease", &lease),
+        ];
+        fields.into_iter().for_each(|(name, value)| self.line(format_args!("{prefix}{name}"), value));
     }
 }
 

@@ -1,6 +1,8 @@
 //! The format `--write-out=json`: one line of JSON, which equals Go's encoding of etcd's structs. Fields are in the
 //! order of the struct, most fields are left out if their value is zero, and bytes are in base64.
 
+use std::fmt::{Display, Write};
+
 use lockstep_core::base64;
 use lockstep_core::interop::status::Status;
 use lockstep_core::mvcc::HashKv;
@@ -32,20 +34,42 @@ impl Object {
     }
 
     /// Adds a field, even if its value is zero or empty.
-    fn field(mut self, name: &str, value: String) -> Object {
-        if self.0.len() > 1 {
+    fn field(mut self, name: &str, value: impl Display) -> Object {
+        if !self.0.ends_with('{') {
             self.0.push(',');
         }
-        self.0.push_str(&format!("\"{name}\":{value}"));
+        write!(self.0, "\"{name}\":{value}").expect("a string takes everything");
         self
     }
 
-    fn number<N: Default + PartialEq + std::fmt::Display>(self, name: &str, value: N) -> Object {
-        if value == N::default() { self } else { self.field(name, value.to_string()) }
+    fn number<N: Default + PartialEq + Display>(self, name: &str, value: N) -> Object {
+        if value == N::default() { self } else { self.field(name, value) }
+    }
+
+    /// A long list is written in place.
+    fn pairs(mut self, name: &str, kvs: &[KeyValue]) -> Object {
+        for (nth, kv) in kvs.iter().enumerate() {
+            if nth == 0 {
+                self = self.field(name, '[');
+            }
+            self.0.push('{');
+            self = self.pair_fields(kv);
+            self.0.push_str(if nth + 1 < kvs.len() { "}," } else { "}]" });
+        }
+        self
+    }
+
+    fn pair_fields(self, kv: &KeyValue) -> Object {
+        self.bytes("key", &kv.key)
+            .number("create_revision", kv.create_revision)
+            .number("mod_revision", kv.mod_revision)
+            .number("version", kv.version)
+            .bytes("value", &kv.value)
+            .number("lease", kv.lease)
     }
 
     fn truth(self, name: &str, value: bool) -> Object {
-        if value { self.field(name, "true".into()) } else { self }
+        if value { self.field(name, true) } else { self }
     }
 
     fn text(self, name: &str, value: &str) -> Object {
@@ -53,7 +77,7 @@ impl Object {
     }
 
     fn bytes(self, name: &str, value: &[u8]) -> Object {
-        if value.is_empty() { self } else { self.field(name, format!("\"{}\"", base64::encode(value))) }
+        if value.is_empty() { self } else { self.field(name, format_args!("\"{}\"", base64::encode(value))) }
     }
 
     fn list(self, name: &str, items: Vec<String>) -> Object {
@@ -81,7 +105,7 @@ impl Object {
 }
 
 pub(super) fn range(response: &RangeResponse) -> String {
-    let object = Object::new().header(&response.header).list("kvs", pairs(&response.kvs));
+    let object = Object::new().header(&response.header).pairs("kvs", &response.kvs);
     object.truth("more", response.more).number("count", response.count).end()
 }
 
@@ -95,7 +119,7 @@ pub(super) fn put(response: &PutResponse) -> String {
 
 pub(super) fn delete_range(response: &DeleteRangeResponse) -> String {
     let object = Object::new().header(&response.header).number("deleted", response.deleted);
-    object.list("prev_kvs", pairs(&response.prev_kvs)).end()
+    object.pairs("prev_kvs", &response.prev_kvs).end()
 }
 
 pub(super) fn txn(response: &TxnResponse) -> String {
@@ -305,19 +329,8 @@ pub(super) fn hash_kv_of_file(hash: &HashKv) -> String {
         .end()
 }
 
-fn pairs(kvs: &[KeyValue]) -> Vec<String> {
-    kvs.iter().map(pair).collect()
-}
-
 fn pair(kv: &KeyValue) -> String {
-    Object::new()
-        .bytes("key", &kv.key)
-        .number("create_revision", kv.create_revision)
-        .number("mod_revision", kv.mod_revision)
-        .number("version", kv.version)
-        .bytes("value", &kv.value)
-        .number("lease", kv.lease)
-        .end()
+    Object::new().pair_fields(kv).end()
 }
 
 fn strings(items: &[String]) -> Vec<String> {

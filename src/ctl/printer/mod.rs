@@ -74,7 +74,8 @@ impl Printer {
 
     pub fn range(&self, response: &RangeResponse) -> Result<(), Failure> {
         self.show(match self.format {
-            Format::Simple => simple::range(self, response),
+            // A long list needs no second copy in memory.
+            Format::Simple => return response.kvs.chunks(256).try_for_each(|kvs| self.show(simple::pairs(self, kvs))),
             Format::Fields => fields::range(self.hex, response).into(),
             Format::Json => json::line(json::range(response)),
             Format::Protobuf => protobuf::message(response),

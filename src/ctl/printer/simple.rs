@@ -8,16 +8,15 @@ use lockstep_proto::authpb::permission::Type;
 use lockstep_proto::etcdserverpb::response_op::Response;
 use lockstep_proto::etcdserverpb::{
     AlarmMember, AlarmResponse, AlarmType, AuthRoleGetResponse, DeleteRangeResponse, LeaseGrantResponse,
-    LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, PutResponse, RangeResponse, ResponseHeader,
-    TxnResponse,
+    LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, PutResponse, ResponseHeader, TxnResponse,
 };
 use lockstep_proto::mvccpb::KeyValue;
 
 use super::{Health, Printer, Rows};
 
-pub(super) fn range(printer: &Printer, response: &RangeResponse) -> Vec<u8> {
+pub(super) fn pairs(printer: &Printer, kvs: &[KeyValue]) -> Vec<u8> {
     let mut out = Vec::new();
-    response.kvs.iter().for_each(|kv| pair(printer, &mut out, kv));
+    kvs.iter().for_each(|kv| pair(printer, &mut out, kv));
     out
 }
 
@@ -38,7 +37,7 @@ pub(super) fn txn(printer: &Printer, response: &TxnResponse) -> Vec<u8> {
     for answer in &response.responses {
         out.push(b'\n');
         match &answer.response {
-            Some(Response::ResponseRange(range_response)) => out.extend(range(printer, range_response)),
+            Some(Response::ResponseRange(range_response)) => out.extend(pairs(printer, &range_response.kvs)),
             Some(Response::ResponsePut(put_response)) => out.extend(put(printer, put_response)),
             Some(Response::ResponseDeleteRange(deleted)) => out.extend(delete_range(printer, deleted)),
             Some(Response::ResponseTxn(nested)) => out.extend(txn(printer, nested)),
@@ -177,7 +176,12 @@ pub(super) fn health(list: &[Health]) -> (Vec<u8>, Vec<u8>) {
 fn pair(printer: &Printer, out: &mut Vec<u8>, kv: &KeyValue) {
     let mut line = |bytes: &[u8]| {
         if printer.hex {
-            bytes.iter().for_each(|byte| out.extend(format!("\\x{byte:02x}").bytes()));
+            let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
+            let start = out.len();
+            out.resize(start + 4 * bytes.len(), 0);
+            for (place, byte) in out[start..].as_chunks_mut().0.iter_mut().zip(bytes) {
+                *place = [b'\\', b'x', digit(byte >> 4), digit(byte & 15)];
+            }
         } else {
             out.extend_from_slice(bytes);
         }

@@ -16,7 +16,15 @@ pub fn quote(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len() + 2);
     out.push('"');
     for chunk in bytes.utf8_chunks() {
-        chunk.valid().chars().for_each(|c| quote_char(&mut out, c));
+        let mut rest = chunk.valid();
+        while !rest.is_empty() {
+            let plain = rest.bytes().position(|byte| !(b' '..=b'~').contains(&byte) || byte == b'"' || byte == b'\\');
+            let (plain, other) = rest.split_at(plain.unwrap_or(rest.len()));
+            out.push_str(plain);
+            let mut chars = other.chars();
+            chars.next().into_iter().for_each(|c| quote_char(&mut out, c));
+            rest = chars.as_str();
+        }
         chunk.invalid().iter().for_each(|b| out.push_str(&format!("\\x{b:02x}")));
     }
     out.push('"');
@@ -40,11 +48,10 @@ fn quote_char(out: &mut String, c: char) {
         '\r' => out.push_str("\\r"),
         '\t' => out.push_str("\\t"),
         '\x0b' => out.push_str("\\v"),
-        '\'' | ' ' => out.push(c),
+        _ if c.is_ascii_control() => out.push_str(&format!("\\x{:02x}", c as u32)),
         // `escape_debug` escapes a combining mark at the start of a text, but Go does not escape it. So an `a` is
         // put before the character. If the escaped text then has two characters, the character is printable.
         _ if format!("a{c}").escape_debug().count() == 2 => out.push(c),
-        _ if c < ' ' || c == '\x7f' => out.push_str(&format!("\\x{:02x}", c as u32)),
         _ if (c as u32) < 0x10000 => out.push_str(&format!("\\u{:04x}", c as u32)),
         _ => out.push_str(&format!("\\U{:08x}", c as u32)),
     }
@@ -119,7 +126,13 @@ pub fn log_string(bytes: &[u8]) -> String {
 }
 
 fn quoted(bytes: &[u8], is_escaped: impl Fn(char) -> bool) -> String {
-    let mut out = String::from("\"");
+    let mut out = String::with_capacity(bytes.len() + 2);
+    out.push('"');
+    // Most texts need no escape. Without an early end, the compiler checks many bytes at a time.
+    let is_plain = |byte: &u8| (b' '..=b'~').contains(byte) & !matches!(byte, b'"' | b'\\' | b'<' | b'>' | b'&');
+    if let (true, Ok(plain)) = (bytes.iter().fold(true, |all, byte| all & is_plain(byte)), str::from_utf8(bytes)) {
+        return out + plain + "\"";
+    }
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
             match c {

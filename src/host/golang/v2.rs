@@ -1,5 +1,7 @@
 //! Prints nodes of the v2 API as Go's `encoding/json` does.
 
+use std::io::Write;
+
 use lockstep_core::calendar;
 use lockstep_core::member::v2::Image;
 
@@ -7,29 +9,32 @@ use super::json_string;
 
 /// Prints the fields of a node that come before those below it. The root has no key.
 pub fn begin(out: &mut Vec<u8>, key: &[u8], image: &Image) {
-    let mut fields = Vec::new();
+    out.push(b'{');
+    let first = out.len();
+    let mut field = |name: &str, value: &str| {
+        let comma = if out.len() > first { "," } else { "" };
+        [comma, "\"", name, "\":", value].iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
+    };
     if !key.is_empty() {
-        fields.push(format!("\"key\":{}", json_string(key)));
+        field("key", &json_string(key));
     }
-    fields.extend(image.value.as_ref().map(|value| format!("\"value\":{}", json_string(value))));
+    image.value.iter().for_each(|value| field("value", &json_string(value)));
     if image.is_dir {
-        fields.push("\"dir\":true".to_owned());
+        field("dir", "true");
     }
     if image.expires != 0 {
-        fields.push(format!("\"expiration\":\"{}\"", time(image.expires)));
+        field("expiration", &format!("\"{}\"", time(image.expires)));
     }
     if image.ttl_s != 0 {
-        fields.push(format!("\"ttl\":{}", image.ttl_s));
+        field("ttl", &image.ttl_s.to_string());
     }
-    out.push(b'{');
-    out.extend_from_slice(fields.join(",").as_bytes());
 }
 
 /// Prints the fields of a node that come last.
 pub fn end(out: &mut Vec<u8>, modified: u64, created: u64) {
     for (name, index) in [("modifiedIndex", modified), ("createdIndex", created)] {
         if index != 0 {
-            out.extend_from_slice(format!(",\"{name}\":{index}").as_bytes());
+            write!(out, ",\"{name}\":{index}").expect("a list takes everything");
         }
     }
     out.push(b'}');
