@@ -19,10 +19,10 @@ use super::values::Values;
 use crate::ports::disk::{Disk, Open};
 use crate::tunable::Tunable;
 
-/// The size of redb's cache while the store is loaded.
-const CACHE_BYTES: usize = 64 << 20;
+/// The size of redb's cache while the store is loaded. Half of it takes new pages.
+const CACHE_BYTES: usize = 16 << 20;
 /// The loader commits after this many bytes, which limits its memory use, and how long others wait for the same disk.
-/// The number is far smaller than the cache, so that the cache still has all new pages when redb commits. redb computes
+/// The number is smaller than the cache, so that the cache still has all new pages when redb commits. redb computes
 /// their checksums only then, and has to read and write a page again if the cache has evicted it.
 const COMMIT_BYTES: Tunable = Tunable::new(4 << 20, 8 << 10);
 

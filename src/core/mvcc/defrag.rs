@@ -180,6 +180,10 @@ pub fn link_refusal(store: impl Display, target: impl Display) -> String {
 impl Backend {
     /// Begins a defragmentation, which [`Backend::defragment_step`] continues.
     pub fn defragment_begin(&mut self) -> Result<(), Error> {
+        self.begin_copy(self.options.cache_bytes_for(self.live.size_bytes()))
+    }
+
+    fn begin_copy(&mut self, cache_bytes: usize) -> Result<(), Error> {
         assert!(self.copy.is_none(), "one defragmentation at a time");
         // At the end, the copy is renamed to the store's path. That would replace a link, but not its target.
         if let Some(target) = self.disk.link_target(&self.path) {
@@ -193,7 +197,7 @@ impl Backend {
             // A copy that does not fit on the disk fails here, before it fills the disk.
             file.check_space(self.packed_size_bytes())?;
             let shared = StoreFile::new(file.clone());
-            let db = create_tables(shared.clone(), self.options.cache_bytes_for(self.live.size_bytes()))?;
+            let db = create_tables(shared.clone(), cache_bytes)?;
             let (values, live) = (Values::new(shared), Live::default());
             Ok(Copy { db, file, values, live, progress: Progress::default(), unsynced_bytes: 0 })
         });
@@ -305,7 +309,8 @@ impl Backend {
     /// this would block commits for a long time, and the next commit would double the length of the compacted file
     /// anyway.
     pub fn defragment(&mut self) -> Result<Reopened, Error> {
-        self.defragment_begin()?;
+        // To compact the copy, redb reads it many times.
+        self.begin_copy(self.options.cache_bytes)?;
         loop {
             if let Some(done) = self.step_of_defragmentation(STRIDE.get(), true)? {
                 return Ok(done);

@@ -30,6 +30,8 @@ pub(crate) enum Error {
     Store(#[from] mvcc::read::Error),
 }
 
+const DEFRAG_CACHE_BYTES: usize = 256 << 20;
+
 /// Defragments the store, so that the file system gets unused disk space back. Returns the length of the store's
 /// file in bytes, before and after.
 pub(crate) fn defrag(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(u64, u64), Error> {
@@ -42,12 +44,19 @@ pub(crate) fn defrag(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(u64, u6
     // If a boot would refuse this directory, one of these checks fails. The directory then stays as it is, so that
     // it can be inspected.
     let stopped = Stopped::open(data_dir, wal_dir)?;
-    stopped.check(&stopped.store()?.store, &stopped.log()?.1)?;
-    drop(stopped);
+    if !store.exists() {
+        stopped.store()?;
+    }
     let failed = |error: std::io::Error| Error::Refused(error.to_string());
-    let _lock = DirLock::acquire(&data_dir.join(super::directory::MEMBER)).map_err(failed)?;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(data_dir).map_err(failed)?);
-    let (store, mut backend) = Store::open(disk, boot::STORE_PATH, mvcc::Options::default())?;
+    let options = mvcc::Options { cache_bytes: DEFRAG_CACHE_BYTES, ..Default::default() };
+    // Nothing is written before `keep`.
+    let (store, mut backend) = Store::open(disk, boot::STORE_PATH, options).map_err(inspect::Error::from)?;
+    stopped.check(&store, &stopped.log()?.1)?;
+    // `stopped` holds the lock of any directory that has one.
+    let member = data_dir.join(super::directory::MEMBER);
+    let _lock =
+        (!member.join(DirLock::FILE).exists()).then(|| DirLock::acquire(&member)).transpose().map_err(failed)?;
     backend.keep()?;
     let done = backend.defragment()?;
     drop(store);

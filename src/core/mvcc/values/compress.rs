@@ -22,6 +22,8 @@ const JUDGING: usize = 4;
 /// Resources are told apart by a hash with this many values.
 const RESOURCES: usize = 64;
 const MOST_SKIPPED: u8 = 127;
+/// For a longer row, decompression would be most of a read, unless the row shrinks to an eighth.
+const LONG_BYTES: usize = 256 << 10;
 
 pub(super) struct Compressor {
     context: CCtx<'static>,
@@ -66,12 +68,17 @@ impl Compressor {
             return (UNCOMPRESSED, row);
         }
         let dictionary = self.dictionary.as_ref().map(|(_, dictionary)| dictionary);
-        if compress(&mut self.context, dictionary, row, buffer) > row.len() / 8 * 7 {
+        let packed_bytes = compress(&mut self.context, dictionary, row, buffer);
+        if packed_bytes > row.len() / 8 * 7 {
             *backoff = Backoff { left: backoff.length, length: (2 * backoff.length + 1).min(MOST_SKIPPED) };
             return (UNCOMPRESSED, row);
         }
         backoff.length = 0;
-        (self.dictionary(), buffer)
+        if row.len() > LONG_BYTES && packed_bytes > row.len() / 8 {
+            (UNCOMPRESSED, row)
+        } else {
+            (self.dictionary(), buffer)
+        }
     }
 
     /// Takes samples evenly over an interval, and trains at its end.
