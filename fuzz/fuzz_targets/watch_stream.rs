@@ -39,7 +39,6 @@ fuzz_target!(|data: &[u8]| {
         progress_interval_ms: 200,
         fragment_bytes: choices.one_of(&[100, 300, 2 << 20]),
         stream_bytes: choices.one_of(&[100, 1_000, 20_000]),
-        total_bytes: choices.one_of(&[200, 10_000, 1 << 20]),
         catch_up_rows: choices.one_of(&[1, 3, 512]),
         catch_up_bytes: choices.one_of(&[50, 1_000]),
     };

@@ -172,11 +172,12 @@ impl Member {
         assert!(answer.kvs.iter().all(|kv| within(&kv)));
         assert!(!is_streamed || answer.kvs.is_sorted_by(|a, b| a.key < b.key));
         assert!(is_sorted(request, &answer.kvs));
-        let rows = selected.revisions.iter().map(|revision| {
-            let row = range::with_selected(&self.view, request, *revision, |row| KeyValue::decode(row));
-            row.expect("a row that was selected").expect("a key and its value")
+        let mut rows = Vec::new();
+        let read = range::each_selected(&self.view, request, &selected.revisions, |_, row| {
+            rows.push(KeyValue::decode(row).expect("a key and its value"));
+            Ok(true)
         });
-        assert!(request.count_only || rows.eq(answer.kvs.iter().cloned()));
+        assert!(read.is_ok() && (request.count_only || rows == answer.kvs));
     }
 
     /// Executes a txn: through the log if it writes, otherwise as a read.

@@ -137,7 +137,6 @@ impl Machine {
                 stream_bytes: knobs.watch_stream_bytes as usize,
                 catch_up_rows: knobs.watch_catch_up_rows as usize,
                 catch_up_bytes: size(0, usual_watch.catch_up_bytes, 200),
-                total_bytes: size(1, usual_watch.total_bytes, 4_096),
             },
             lease: lease::Settings {
                 checkpoint_ms: knobs.lease_checkpoint_ms,

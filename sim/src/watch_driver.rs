@@ -4,14 +4,16 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use lockstep_core::member::apply::Change;
 use lockstep_core::member::watch::{
-    Driver, Effect, Feed, Input, Options, Response, Step, StreamId, Subscriber, Watchers,
+    Account, Driver, Effect, Feed, Input, Options, Response, Step, StreamId, Subscriber, Watchers,
 };
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::clock::Instant;
+use lockstep_core::tunable::Tunable;
 use lockstep_proto::etcdserverpb::WatchRequest;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
@@ -34,6 +36,7 @@ pub struct StreamResponse {
 pub(crate) struct Watching {
     subscriber: Subscriber,
     streams: BTreeSet<StreamId>,
+    memory: Arc<Memory>,
     thread: Thread,
 }
 
@@ -59,6 +62,28 @@ struct Unseen {
     changes: Arc<[Change]>,
 }
 
+/// The responses that wait on all streams. A stream with an empty queue always has room.
+#[derive(Debug, Default)]
+struct Memory(AtomicUsize);
+
+impl Account for Memory {
+    fn number(&self) -> u64 {
+        1
+    }
+
+    fn has_room(&self, times: usize) -> bool {
+        times > 1 || self.0.load(Ordering::Relaxed) < Tunable::new(64 << 20, 4_096).get()
+    }
+
+    fn add(&self, bytes: usize) {
+        self.0.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    fn release(&self, bytes: usize) {
+        self.0.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
 impl Watching {
     pub(crate) fn with_repairs(mut self, is_on: bool) -> Watching {
         if is_on {
@@ -81,7 +106,12 @@ impl Watching {
             input: WatchInput::Other,
             steps: None,
         };
-        Watching { subscriber: Subscriber::new(watchers, feed, LANE), streams: BTreeSet::new(), thread }
+        Watching {
+            subscriber: Subscriber::new(watchers, feed, LANE),
+            streams: BTreeSet::new(),
+            memory: Arc::default(),
+            thread,
+        }
     }
 
     /// Whether streams that have requested progress hear of new revisions before they ask again.
@@ -118,6 +148,7 @@ impl Watching {
         }
         self.streams.insert(stream);
         self.step(now, Input::Open { stream });
+        self.subscriber.set_account(stream, self.memory.clone());
     }
 
     pub(crate) fn close(&mut self, now: Instant, stream: StreamId) {

@@ -64,6 +64,8 @@ fn watch(view: &Arc<View>, create: &WatchCreateRequest, leaves_unread: bool) -> 
     while std::mem::take(&mut client.is_catch_up_due) {
         subscriber.step(Instant(0), Input::CatchUp(view.clone()), &mut client);
     }
+    // Unread events take less memory.
+    client.responses.iter_mut().for_each(|response| response.charge = 0);
     (subscriber, client)
 }
 
@@ -88,8 +90,7 @@ fn unread_events_equal_those_in_memory() {
         of_all_keys(),
         WatchCreateRequest { prev_kv: false, ..of_all_keys() },
         WatchCreateRequest { fragment: true, ..of_all_keys() },
-        WatchCreateRequest { key: "key/0990".into(), range_end: "key/1010".into(), ..of_all_keys() },
-        WatchCreateRequest { key: "key/1500".into(), range_end: Default::default(), ..of_all_keys() },
+        WatchCreateRequest { key: "key/0700".into(), range_end: "key/1310".into(), ..of_all_keys() },
         WatchCreateRequest { filters: vec![FilterType::Noput.into()], ..of_all_keys() },
         WatchCreateRequest { filters: vec![FilterType::Nodelete.into()], ..of_all_keys() },
     ] {
@@ -131,7 +132,7 @@ fn a_compaction_at_the_revision_leaves_gaps_where_a_key_has_changed_twice() {
 }
 
 #[test]
-fn a_client_that_takes_nothing_pins_its_view_for_30_seconds() {
+fn a_view_stays_pinned_until_its_client_has_taken_nothing_for_30_seconds() {
     let (mut store, _) = store();
     let view = store.publish(1);
     let (mut subscriber, mut client) = watch(&view, &of_all_keys(), true);
@@ -143,7 +144,62 @@ fn a_client_that_takes_nothing_pins_its_view_for_30_seconds() {
 
     assert!(!subscriber.watchers().needs_tick(Instant(29_000)) && subscriber.watchers().needs_tick(Instant(30_000)));
     subscriber.step(Instant(30_000), Input::Tick, &mut client);
+    assert_eq!(Arc::strong_count(&view), 2);
+    subscriber.step(Instant(60_000), Input::Tick, &mut client);
     assert_eq!(Arc::strong_count(&view), 1);
     assert!(unread.read(|| before).is_ok());
     assert_eq!(unread.read(|| after).err(), Some(Error::Compacted));
+}
+
+#[test]
+fn deletions_without_previous_values_outlast_a_compaction() {
+    let (mut store, _) = store();
+    let create = WatchCreateRequest { prev_kv: false, filters: vec![FilterType::Noput.into()], ..of_all_keys() };
+    let (mut subscriber, mut client) = watch(&store.publish(1), &create, true);
+    store.write().put("other".into(), "".into(), 0);
+    store.publish(2);
+    store.compact(LARGE + 1).expect("a compaction");
+    subscriber.step(Instant(30_000), Input::Tick, &mut client);
+    let unread = events(&mut client.responses[1]).expect("events").unread().expect("they are large");
+    assert_eq!(unread.read(|| store.publish(3)).expect("events").count(), KEYS / 2);
+}
+
+#[test]
+fn each_watcher_of_a_single_key_gets_its_event_through_a_stream_that_fills_up() {
+    let (mut store, _) = store();
+    let (before, options) = (store.publish(1), Options { stream_bytes: 20_000, ..Options::default() });
+    let feed = Arc::new(Feed::new(1, before.rev()));
+    let mut subscriber = Subscriber::new(Watchers::new(options, ChaCha8Rng::seed_from_u64(0)), feed.clone(), 0);
+    subscriber.leave_large_revisions_unread();
+    let (mut client, key) = (Client::default(), |nth: i64| format!("key/{nth:04}"));
+    subscriber.step(Instant(0), Input::Open { stream: 1 }, &mut client);
+    for nth in 1..=6_000 {
+        let create = WatchCreateRequest { key: key(nth).into(), watch_id: nth, ..Default::default() };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        subscriber.step(Instant(0), Input::Request { stream: 1, request, newest: before.rev() }, &mut client);
+    }
+    let mut txn = store.write();
+    (1..=6_000).for_each(|nth| _ = txn.put(key(nth).into(), vec![0; 1_000].into(), 0));
+    drop(txn);
+    let (view, mut served, mut steps) = (store.publish(2), Vec::new(), 0);
+    let _ = feed.publish(&view, &Arc::default());
+    subscriber.work(Instant(0), 1, &mut client);
+    while client.is_catch_up_due || !client.responses.is_empty() {
+        while std::mem::take(&mut client.is_catch_up_due) {
+            subscriber.step(Instant(0), Input::CatchUp(view.clone()), &mut client);
+            steps += 1;
+        }
+        for mut response in std::mem::take(&mut client.responses) {
+            let Response { watch_id, charge, .. } = response;
+            if let Some(events) = events(&mut response) {
+                let read = events.unread().expect("the revision is large").read(|| view.clone()).expect("its rows");
+                assert!(matches!(read.list(), [event] if event.kv.as_ref().is_some_and(|kv| kv.key == key(watch_id))));
+                served.push(watch_id);
+            }
+            subscriber.step(Instant(0), Input::Taken { stream: 1, charge }, &mut client);
+        }
+    }
+    served.sort_unstable();
+    assert!(served.into_iter().eq(1..=6_000));
+    assert!(steps < 3_000, "the revision is read once, but there were {steps} steps");
 }

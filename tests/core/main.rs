@@ -27,6 +27,7 @@ mod large_revisions;
 mod lease_calls;
 mod life_cycle;
 mod linearizability;
+mod lists;
 mod lock_queue;
 mod membership;
 mod mvcc;

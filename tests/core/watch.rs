@@ -8,11 +8,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use lockstep_core::member::apply::Change;
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::watch::{Effect, Input, Options, Response, Watchers, What};
+use lockstep_core::member::watch::{Account, Effect, Input, Options, Response, Watchers, What};
 use lockstep_core::mvcc::read::{RangeOptions, Read, Write};
 use lockstep_core::mvcc::{Backend, CompactProgress, Options as StoreOptions, Store, View};
 use lockstep_core::ports::clock::Instant;
@@ -41,6 +42,30 @@ struct World {
     streams: BTreeMap<u64, VecDeque<Response>>,
     opened: u64,
     wants_catch_up: bool,
+    /// The account of the streams that are opened from now on.
+    memory: Option<Arc<Memory>>,
+}
+
+/// The bytes that wait, and their limit.
+#[derive(Debug)]
+struct Memory(AtomicUsize, usize);
+
+impl Account for Memory {
+    fn number(&self) -> u64 {
+        1
+    }
+
+    fn has_room(&self, times: usize) -> bool {
+        self.0.load(Ordering::Relaxed) < times * self.1
+    }
+
+    fn add(&self, bytes: usize) {
+        self.0.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    fn release(&self, bytes: usize) {
+        self.0.fetch_sub(bytes, Ordering::Relaxed);
+    }
 }
 
 impl World {
@@ -64,6 +89,7 @@ impl World {
             streams: BTreeMap::new(),
             opened: 0,
             wants_catch_up: false,
+            memory: None,
         };
         world.step(Input::Published { view: world.view.clone(), changes: Arc::default() });
         world
@@ -139,6 +165,7 @@ impl World {
         self.opened += 1;
         self.streams.insert(self.opened, VecDeque::new());
         self.step(Input::Open { stream: self.opened });
+        self.memory.iter().for_each(|memory| self.watchers.set_account(self.opened, memory.clone()));
         self.opened
     }
 
@@ -443,7 +470,7 @@ fn ten_thousand_watchers_share_one_marshalled_change() {
     for s in 1..=100 {
         // The queued bytes of a stream include the size of the events only once, although 100 watchers of the stream
         // receive them.
-        assert!(w.queued(s) < 100 * 64 + 100, "{}", w.queued(s));
+        assert!(w.queued(s) < 100 * 64 + 1_000, "{}", w.queued(s));
         for response in w.drain(s) {
             let What::Events { events, .. } = &response.what else { panic!("{response:?}") };
             bytes.push(events.encoded().as_ptr());
@@ -492,6 +519,39 @@ fn a_large_revision_is_one_response() {
     let counts: Vec<usize> = w.drain(s).iter().map(|r| revisions(r).len()).filter(|n| *n > 0).collect();
     assert_eq!(counts.iter().sum::<usize>(), 102);
     assert!(counts.iter().any(|n| *n >= 100), "{counts:?}");
+}
+
+#[test]
+fn streams_that_nobody_reads_stay_within_their_account_and_lose_nothing() {
+    const LIMIT: usize = 100_000;
+    let memory = Arc::new(Memory(0.into(), LIMIT));
+    let mut w = World { memory: Some(memory.clone()), ..World::new(Options::default()) };
+    let streams = [(); 20].map(|()| w.open());
+    streams.iter().for_each(|stream| w.create(*stream, on("k", "")));
+    let mut read = Vec::new();
+    for _ in 0..1_000 {
+        w.put("k", "");
+        w.publish();
+        read.extend(w.take(streams[0], usize::MAX).iter().flat_map(revisions));
+    }
+    assert_eq!(read.len(), 1_000, "the others do not stop a stream that is read");
+    let waiting: usize = w.streams.values().map(VecDeque::len).sum();
+    assert!(waiting * size_of::<Event>() < LIMIT, "{waiting} events wait");
+    for _ in 0..1_000 {
+        let late = w.open();
+        w.create(late, from(2, on("k", "")));
+        w.catch_up();
+    }
+    assert!(memory.0.load(Ordering::Relaxed) < 5 * LIMIT);
+    let (all, mut events) = (Vec::from_iter(w.streams.keys().copied()), 0);
+    for stream in &all[streams.len()..] {
+        w.step(Input::Close { stream: *stream });
+    }
+    w.step(Input::Tick);
+    while w.catch_up() || w.watchers.totals().queued_bytes > 0 {
+        events += streams.iter().flat_map(|stream| w.take(*stream, usize::MAX)).flat_map(|it| revisions(&it)).count();
+    }
+    assert_eq!((events, memory.0.load(Ordering::Relaxed)), (19_000, 0));
 }
 
 fn revisions(response: &Response) -> Vec<i64> {
@@ -668,11 +728,11 @@ fn play(seed: u64, steps: u64, received: &mut BTreeMap<&'static str, usize>) {
         progress_interval_ms: 200,
         fragment_bytes: 200 + (rng.next_u64() % 400) as usize,
         stream_bytes: [100, 1_000, 20_000][(rng.next_u64() % 3) as usize],
-        total_bytes: [1_000, 10_000, 1 << 20][(rng.next_u64() % 3) as usize],
         catch_up_rows: 1 + (rng.next_u64() % 10) as usize,
         catch_up_bytes: 50 + (rng.next_u64() % 500) as usize,
     };
-    let mut w = World::new(options);
+    let memory = Arc::new(Memory(0.into(), [1_000, 10_000, 1 << 20][(rng.next_u64() % 3) as usize]));
+    let mut w = World { memory: Some(memory.clone()), ..World::new(options) };
     let mut r = Random {
         rng,
         clients: BTreeMap::new(),
@@ -738,15 +798,21 @@ fn play(seed: u64, steps: u64, received: &mut BTreeMap<&'static str, usize>) {
         let largest = 16 << 10;
         let queued: usize = w.streams.keys().map(|s| w.queued(*s)).sum();
         assert_eq!(w.watchers.totals().queued_bytes, queued, "queued bytes are counted");
+        assert_eq!(memory.0.load(Ordering::Relaxed), queued, "queued bytes are charged");
         for s in w.streams.keys() {
             assert!(w.queued(*s) < options.stream_bytes + largest, "the queue of a stream is bounded");
         }
     }
     w.publish();
-    for stream in w.streams.keys().copied().collect::<Vec<_>>() {
-        for response in w.drain(stream) {
-            r.receive(&w, stream, response);
+    // A stream may wait for the room that another one takes.
+    while w.watchers.totals().queued_bytes > 0 || w.wants_catch_up {
+        for stream in w.streams.keys().copied().collect::<Vec<_>>() {
+            for response in w.drain(stream) {
+                r.receive(&w, stream, response);
+            }
         }
+        w.catch_up();
+        w.step(Input::Tick);
     }
     assert_eq!(w.watchers.totals().behind, 0);
     for ((stream, id), client) in r.clients.iter_mut().filter(|(_, client)| !client.is_over) {

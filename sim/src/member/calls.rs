@@ -208,6 +208,11 @@ impl Unread {
         let mut body = Vec::new();
         while let Some(chunk) = Some(outline.chunk(view)?).filter(|chunk| !chunk.is_empty()) {
             body.extend_from_slice(&chunk);
+            if let Some(rows) = outline.next_rows()
+                && let Some(bytes) = rows.wanted_bytes()
+            {
+                rows.gather(view, bytes, ());
+            }
         }
         assert_eq!(body.len() as u64, outline.encoded_bytes(), "an answer has the length that it announces");
         let body = Bytes::from(body);

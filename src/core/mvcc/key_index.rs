@@ -14,18 +14,24 @@ use super::read::Revision;
 pub(super) struct Mark {
     pub main: i64,
     sub: u32,
-    /// The length of the value, or [`TOMBSTONE`].
+    /// The length of the value with the bit [`LEASED`], or [`TOMBSTONE`].
     value_bytes: u32,
 }
 
 const TOMBSTONE: u32 = u32::MAX;
+/// The put has a lease, which only its row names.
+const LEASED: u32 = 1 << 31;
 
 impl Mark {
     /// A deletion has no value.
     pub(super) fn new(revision: Revision, value_bytes: Option<usize>) -> Mark {
         let sub = u32::try_from(revision.sub).expect("a transaction has fewer than 2^32 operations");
-        let value_bytes = value_bytes.map_or(TOMBSTONE, |bytes| bytes.min(TOMBSTONE as usize - 1) as u32);
+        let value_bytes = value_bytes.map_or(TOMBSTONE, |bytes| bytes.min(LEASED as usize - 2) as u32);
         Mark { main: revision.main, sub, value_bytes }
+    }
+
+    pub(super) fn with_lease(self, lease: i64) -> Mark {
+        Mark { value_bytes: self.value_bytes | if lease == 0 { 0 } else { LEASED }, ..self }
     }
 
     pub(super) fn is_tombstone(self) -> bool {
@@ -33,7 +39,7 @@ impl Mark {
     }
 
     pub(super) fn value_bytes(self) -> Option<u64> {
-        (!self.is_tombstone()).then_some(self.value_bytes.into())
+        (!self.is_tombstone()).then_some((self.value_bytes & !LEASED).into())
     }
 
     pub(super) fn revision(self) -> Revision {
@@ -107,8 +113,13 @@ impl KeyIndex {
 
     /// The key's creation revision and version at `revision`. `None` unless the newest mark is a put at that
     /// revision, because the index has these numbers only for the newest mark.
-    pub(super) fn origin(&self, revision: Revision) -> Option<(i64, i64)> {
+    fn origin(&self, revision: Revision) -> Option<(i64, i64)> {
         (self.is_live() && self.last.revision() == revision).then_some(self.words.into())
+    }
+
+    /// Like [`KeyIndex::origin`], but with `needs_lease` also `None` if the key has a lease.
+    pub(super) fn head(&self, revision: Revision, needs_lease: bool) -> Option<(i64, i64)> {
+        self.origin(revision).filter(|_| !needs_lease || self.last.value_bytes & LEASED == 0)
     }
 
     pub(super) fn is_live(&self) -> bool {
@@ -122,6 +133,13 @@ impl KeyIndex {
 
     pub(super) fn marks(&self) -> impl Iterator<Item = Mark> {
         self.older.iter().flat_map(|older| &older.0).copied().chain(self.deleted()).chain([self.last])
+    }
+
+    /// The marks from the main revision `first` on, oldest first.
+    pub(super) fn marks_from(&self, first: i64) -> impl Iterator<Item = Mark> {
+        let older = self.older.as_ref().filter(|_| self.last.main >= first).map_or(&[][..], |older| &older.0);
+        let inline = self.deleted().into_iter().chain([self.last]).filter(move |mark| mark.main >= first);
+        older[older.partition_point(|mark| mark.main < first)..].iter().copied().chain(inline)
     }
 
     /// The revision of the value that the key has just before the change `next`; `None` if it does not exist then.

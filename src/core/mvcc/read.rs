@@ -72,6 +72,17 @@ pub struct RangeOptions {
     pub keys_only: bool,
 }
 
+impl RangeOptions {
+    /// The most keys in the result.
+    pub(super) fn wanted(self) -> usize {
+        match self {
+            RangeOptions { count_only: true, .. } => 0,
+            RangeOptions { limit: 0, .. } => usize::MAX,
+            RangeOptions { limit, .. } => limit,
+        }
+    }
+}
+
 /// What [`Read::scan`] must know about each key. Other fields, and the key itself, may be missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detail {

@@ -95,7 +95,8 @@ impl Restored {
 fn index(rows: Sorter) -> (Index, Vec<(Bytes, i64)>) {
     let (mut index, mut leased) = (Builder::default(), Vec::<(Bytes, i64)>::new());
     rows.finish(|revision, row, row_bytes| {
-        index.push(row.key, Mark::new(revision, row.value_bytes(row_bytes)), row.create_revision, row.version);
+        let mark = Mark::new(revision, row.value_bytes(row_bytes)).with_lease(row.lease);
+        index.push(row.key, mark, row.create_revision, row.version);
         leased.pop_if(|(key, _)| **key == *row.key);
         if row.lease != 0 {
             leased.push((Bytes::copy_from_slice(row.key), row.lease));

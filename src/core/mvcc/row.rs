@@ -22,7 +22,7 @@
 use bytes::{Buf, Bytes};
 use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
-use prost::encoding::encoded_len_varint;
+use prost::encoding::{encode_varint, encoded_len_varint, int64};
 
 use super::read::{Error, Revision};
 
@@ -82,6 +82,19 @@ pub struct Header<'a> {
 }
 
 impl Header<'_> {
+    /// Appends the marshalled `KeyValue` of a put, without its value.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        if !self.key.is_empty() {
+            out.push(0x0a);
+            encode_varint(self.key.len() as u64, out);
+            out.extend_from_slice(self.key);
+        }
+        let fields = [(2, self.create_revision), (3, self.mod_revision), (4, self.version), (6, self.lease)];
+        for (tag, number) in fields.into_iter().filter(|(_, number)| *number != 0) {
+            int64::encode(tag, &number, out);
+        }
+    }
+
     /// The length of the value, if the whole row has `row_bytes`. `None` for a tombstone.
     pub fn value_bytes(&self, row_bytes: usize) -> Option<usize> {
         let numbers = [self.key.len() as i64, self.create_revision, self.mod_revision, self.version, self.lease];

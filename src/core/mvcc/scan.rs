@@ -25,12 +25,14 @@ impl Base {
         };
         let (mut from, mut kv) = (key.to_vec(), KeyValue::default());
         loop {
-            let show = |key: &KeyIndex, revision| (revision, key.origin(revision));
+            let show = |key: &KeyIndex, revision| (revision, key.head(revision, detail == Detail::Head));
             let page = index.first(KeyRange::new(&from, end), at, CHUNK.get(), show);
             let (page, last) = page.map_err(|Pruned| Error::Overtaken)?;
             for (revision, origin) in page {
-                match origin.filter(|_| detail == Detail::Index) {
-                    Some(origin) => (kv.mod_revision, (kv.create_revision, kv.version)) = (revision.main, origin),
+                match origin.filter(|_| detail != Detail::Row) {
+                    Some(origin) => {
+                        (kv.mod_revision, (kv.create_revision, kv.version), kv.lease) = (revision.main, origin, 0)
+                    }
                     None => kv = read(revision).map_err(|error| explain(self, index, at, revision, error))?,
                 }
                 if !f(&kv) {

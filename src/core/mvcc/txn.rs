@@ -13,6 +13,7 @@ use bytes::Bytes;
 use lockstep_proto::mvccpb::KeyValue;
 
 use super::index::{Doomed, KeyRange, Span};
+use super::key_index::Mark;
 use super::read::{Detail, Error, RangeOptions, RangeResult, Read, Revision, Write};
 use super::row::{encode, sharing};
 use super::store::{MOST_SWEEPS, Store};
@@ -110,7 +111,8 @@ impl Read for WriteTxn<'_> {
 impl Write for WriteTxn<'_> {
     fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> i64 {
         let revision = self.next();
-        let (create_revision, version) = self.store.index.put(&key, revision, value.len());
+        let (create_revision, version) =
+            self.store.index.put(&key, Mark::new(revision, Some(value.len())).with_lease(lease));
         self.count += 1;
         let kv = KeyValue { key, create_revision, mod_revision: self.main, version, value, lease };
         let row = encode(&kv);

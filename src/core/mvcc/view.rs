@@ -11,16 +11,13 @@ use bytes::Bytes;
 use lockstep_proto::mvccpb::KeyValue;
 
 use super::backend::{Live, META_CONSISTENT_INDEX, META_TERM};
-use super::index::{Described, Extent, Index, KeyRange, Pruned, Reach, Size, following};
+use super::index::{Changes, Described, Extent, Index, KeyRange, Pruned, Reach, Size, following};
 use super::lost::explain;
 use super::overlay::{Bucket, BucketChange, BucketEntry, LargeDeletion, Overlay, Seq};
 use super::read::{Detail, Error, Overtaken, RangeOptions, RangeResult, Read, Revision};
 use super::reader::Reader;
 use super::row::{Row, Rows, decode_row, without_value};
 use super::values::Stored;
-
-/// At least this many consecutive rows are read with one scan. For fewer, a scan gains little.
-const SCANNED_ROWS: usize = 4;
 
 /// The places from which values are read: redb as of one commit, and the batches after that commit, oldest first.
 #[derive(Clone, Debug)]
@@ -256,6 +253,17 @@ impl View {
         Ok(changes)
     }
 
+    /// See [`Index::changes`]. This reads no page of the file.
+    pub(crate) fn changes_of(
+        &self,
+        (key, end): (&[u8], &[u8]),
+        revisions: (i64, i64),
+        most: usize,
+        most_steps: usize,
+    ) -> Option<Changes> {
+        self.index.changes(KeyRange::new(key, end), revisions, most, most_steps).ok().flatten()
+    }
+
     /// The revisions of the first `want` keys of a range, in key order, and the number of all keys in the range.
     /// `rev` has the same meaning as in [`RangeOptions`].
     pub fn locate(&self, key: &[u8], end: &[u8], rev: i64, want: usize) -> Result<(Vec<Revision>, usize), Error> {
@@ -274,60 +282,24 @@ impl View {
         self.with_stored(revision, |stored| self.unpacked(revision, stored, f))?
     }
 
-    /// Calls `f` with the rows at these revisions, as [`View::with_row`] does, until `f` returns `false`.
-    pub fn with_rows(
-        &self,
-        revisions: &[Revision],
-        mut f: impl FnMut(Revision, &[u8]) -> Result<bool, Error>,
-    ) -> Result<(), Error> {
-        self.each_stored(revisions, |revision, stored| self.unpacked(revision, stored, |row| f(revision, row))?)
+    /// A copy of that row. `None` if it has more than `most_bytes`: then its value is not read.
+    pub(crate) fn row_within(&self, revision: Revision, most_bytes: usize) -> Result<Option<Bytes>, Error> {
+        let copy = |stored: Stored<'_>| self.unpacked(revision, stored, Bytes::copy_from_slice);
+        self.with_stored(revision, |stored| (stored.row_len() <= most_bytes).then(|| copy(stored)).transpose())?
     }
 
-    /// Like [`View::with_rows`], but faster, because a row may lack its value. `f` also gets its length with the value.
-    pub(crate) fn with_heads(
+    pub(super) fn unpacked<T>(
         &self,
-        revisions: &[Revision],
-        mut f: impl FnMut(Revision, &[u8], usize) -> Result<bool, Error>,
-    ) -> Result<(), Error> {
-        self.each_stored(revisions, |revision, stored| f(revision, stored.head(), stored.row_len()))
-    }
-
-    fn unpacked<T>(&self, revision: Revision, stored: Stored<'_>, f: impl FnOnce(&[u8]) -> T) -> Result<T, Error> {
+        revision: Revision,
+        stored: Stored<'_>,
+        f: impl FnOnce(&[u8]) -> T,
+    ) -> Result<T, Error> {
         let Stored::Stub(stub) = stored else { return Ok(f(stored.head())) };
         Ok(f(&self.base.reader.values().row(revision, &stub).map_err(|error| self.explain(revision, error))?))
     }
 
-    fn with_stored<T>(&self, revision: Revision, f: impl FnOnce(Stored<'_>) -> T) -> Result<T, Error> {
+    pub(super) fn with_stored<T>(&self, revision: Revision, f: impl FnOnce(Stored<'_>) -> T) -> Result<T, Error> {
         self.base.with_stored(revision, f).map_err(|error| self.explain(revision, error))
-    }
-
-    /// Keys that were written in order have consecutive rows. These are read with one search of the tree.
-    fn each_stored(
-        &self,
-        revisions: &[Revision],
-        mut f: impl FnMut(Revision, Stored<'_>) -> Result<bool, Error>,
-    ) -> Result<(), Error> {
-        let (mut rest, mut goes_on) = (revisions, Ok(true));
-        while goes_on == Ok(true)
-            && let Some(&first) = rest.first()
-        {
-            let before = rest.len();
-            if are_consecutive(rest, SCANNED_ROWS) && self.base.pending_row(first).is_none() {
-                // A scan may fail at a row that is not wanted. If a wanted one is damaged, `with_stored` reports it.
-                let _ = self.base.reader.for_each_stored(first, i64::MAX, |revision, row| {
-                    if revision != rest[0] {
-                        return Ok(false);
-                    }
-                    let has_next = are_consecutive(rest, 2);
-                    (rest, goes_on) = (&rest[1..], f(revision, Stored::parse(row)));
-                    Ok(has_next && goes_on == Ok(true))
-                });
-            }
-            if rest.len() == before {
-                (rest, goes_on) = (&rest[1..], self.with_stored(first, |row| f(first, row))?);
-            }
-        }
-        goes_on.map(drop)
     }
 
     /// Describes the keys that are unreadable, as far as reads have found them.
@@ -426,12 +398,20 @@ impl Base {
         if options.keys_only {
             return self.heads(index, stamp, range, options);
         }
-        Base::collect(index, stamp, range, options, |revision| {
-            let row = self.row(revision).map_err(|error| explain(self, index, stamp.rev, revision, error))?;
-            decode_row(revision, row)
-        })
+        let (revisions, count) = at_revision(stamp, options.rev, |at| index.revisions(range, at, options.wanted()))?;
+        let explain = |revision, error| explain(self, index, stamp.rev, revision, error);
+        let mut kvs = vec![KeyValue::default(); revisions.len()];
+        match revisions[..] {
+            [one] => kvs[0] = decode_row(one, self.row(one).map_err(|error| explain(one, error))?)?,
+            _ => self.each_placed(&revisions, &explain, |at, row| {
+                kvs[at] = decode_row(revisions[at], Bytes::copy_from_slice(row))?;
+                Ok(true)
+            })?,
+        }
+        Ok(RangeResult { kvs, count: count as i64, rev: stamp.rev })
     }
 
+    /// Reads only the rows for which the index lacks something.
     pub(super) fn heads(
         &self,
         index: &Index,
@@ -439,37 +419,20 @@ impl Base {
         range: KeyRange<'_>,
         options: RangeOptions,
     ) -> Result<RangeResult, Error> {
-        Base::collect(index, stamp, range, options, |revision| {
-            let head = self.with_stored(revision, |stored| without_value(stored.head(), revision));
-            head.map_err(|error| explain(self, index, stamp.rev, revision, error))?
-        })
-    }
-
-    fn collect(
-        index: &Index,
-        stamp: &Stamp,
-        range: KeyRange<'_>,
-        options: RangeOptions,
-        read: impl Fn(Revision) -> Result<KeyValue, Error>,
-    ) -> Result<RangeResult, Error> {
-        let want = match options {
-            RangeOptions { count_only: true, .. } => 0,
-            RangeOptions { limit: 0, .. } => usize::MAX,
-            RangeOptions { limit, .. } => limit,
-        };
-        if options.keys_only && want > 0 {
-            let (found, count) = at_revision(stamp, options.rev, |at| index.describe(range, at, want))?;
-            let described = found.into_iter().map(|Described { key, revision, origin }| match origin {
-                Some((create_revision, version)) => {
-                    Ok(KeyValue { key, create_revision, mod_revision: revision.main, version, ..KeyValue::default() })
-                }
-                None => Ok(KeyValue { lease: 0, ..read(revision)? }),
-            });
-            let kvs = described.collect::<Result<_, Error>>()?;
-            return Ok(RangeResult { kvs, count: count as i64, rev: stamp.rev });
-        }
-        let (revisions, count) = at_revision(stamp, options.rev, |at| index.revisions(range, at, want))?;
-        let kvs = revisions.into_iter().map(read).collect::<Result<_, _>>()?;
+        let describe = |at| index.describe(range, at, options.wanted(), !options.keys_only);
+        let (found, count) = at_revision(stamp, options.rev, describe)?;
+        let lacking = found.iter().zip(0..).filter(|(it, _)| it.origin.is_none()).map(|(it, at)| (it.revision, at));
+        let lacking = Vec::from_iter(lacking);
+        let mut kvs = Vec::from_iter(found.into_iter().map(|Described { key, revision, origin }| {
+            let (create_revision, version) = origin.unwrap_or_default();
+            KeyValue { key, create_revision, mod_revision: revision.main, version, ..KeyValue::default() }
+        }));
+        let explain = |revision, error| explain(self, index, stamp.rev, revision, error);
+        self.each_placed_stored(lacking.into_iter(), &explain, |revision, at, stored| {
+            let head = without_value(stored.head(), revision)?;
+            kvs[at] = KeyValue { lease: if options.keys_only { 0 } else { head.lease }, ..head };
+            Ok(true)
+        })?;
         Ok(RangeResult { kvs, count: count as i64, rev: stamp.rev })
     }
 
@@ -488,7 +451,7 @@ impl Base {
         }
     }
 
-    fn pending_row(&self, revision: Revision) -> Option<Bytes> {
+    pub(super) fn pending_row(&self, revision: Revision) -> Option<Bytes> {
         let value = self.overlays.iter().rev().find_map(|overlay| overlay.row(revision))?;
         sometimes!(self.overlays.len() > 1, "value read from memory while the store was committing");
         Some(value)
@@ -543,13 +506,6 @@ fn at_revision<T>(stamp: &Stamp, rev: i64, ask: impl FnOnce(i64) -> Result<T, Pr
 
 fn missing(revision: Revision) -> Error {
     Error::Storage(format!("the row of revision {}.{} is missing", revision.main, revision.sub))
-}
-
-/// Whether each of the first `count` revisions is probably that of the row after the one before. This is not certain
-/// for the first row of a transaction, because the transaction before may have more rows.
-fn are_consecutive(revisions: &[Revision], count: usize) -> bool {
-    let follows = |pair: &[Revision]| [after(pair[0]), Revision { main: pair[0].main + 1, sub: 0 }].contains(&pair[1]);
-    revisions.get(..count).is_some_and(|first| first.windows(2).all(follows))
 }
 
 /// The lowest revision that is higher than `revision`.

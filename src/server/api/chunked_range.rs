@@ -21,7 +21,7 @@ use http_body::Frame;
 use lockstep_core::member::apply::Deferred;
 use lockstep_core::member::apply::outline::{CHUNK_BYTES, Outline, Rows};
 use lockstep_core::member::apply::range::{self, Selection};
-use lockstep_core::member::fair::{Flow, work};
+use lockstep_core::member::fair::work;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Error;
 use lockstep_proto::etcdserverpb as pb;
@@ -44,7 +44,7 @@ const MESSAGE_LIMIT_BYTES: u64 = i32::MAX as u64;
 /// What is still to be read of an answer.
 struct Rest {
     view: HeldView,
-    flow: Flow,
+    reader: Reader,
     outline: Outline,
     /// What the client is told if a row cannot be read.
     failure: fn(Error) -> Status,
@@ -83,19 +83,22 @@ impl LongAnswer {
         let mut rows = Rows::of_range(request, revisions);
         let (mut ready, mut kept) = (VecDeque::new(), 0);
         while kept < KEPT_BYTES && !rows.is_read() {
+            // The chunks take the place of the gathered rows, and need the connection's share for that.
+            if let Some((bytes, (permit, _))) = reader.room_for(&rows) {
+                rows.gather(&view, bytes, permit);
+            }
             let (at, mut chunk) = (rows.at, BytesMut::new());
             rows.read(&view, &mut chunk)?;
             // The permit is acquired after the read, because the chunk's size is not known earlier. Without a
             // permit the chunk is dropped, and read again later.
-            let of_connection = reader.buffered.as_ref().map(|buffered| buffered.try_take(chunk.len() as u64));
-            let permit = reader.budget.buffered(chunk.len()).filter(|_| !matches!(of_connection, Some(None)));
-            let Some(permit) = permit else {
+            let Some(permit) = reader.buffer(chunk.len()) else {
                 rows.at = at;
                 break;
             };
             kept += chunk.len();
-            ready.push_back(charged(chunk.freeze(), (permit, of_connection)));
+            ready.push_back(charged(chunk.freeze(), permit));
         }
+        rows.release();
         let is_whole = rows.is_read();
         let mut outline = Outline::of_range(&view, rows, &tail)?;
         let len = (head.len() + kept) as u64 + outline.encoded_bytes();
@@ -111,7 +114,8 @@ impl LongAnswer {
             ready.extend(Some(outline.chunk(&view)?).filter(|tail| !tail.is_empty()));
             return Ok(Ok(LongAnswer { ready, later: Later::Trailers(Status::ok("")) }));
         }
-        let rest = Rest { view: reader.hold(view), flow: reader.flow, outline, failure: store_status, _permit: permit };
+        let rest =
+            Rest { view: reader.hold(view), reader: reader.clone(), outline, failure: store_status, _permit: permit };
         Ok(Ok(LongAnswer { ready, later: Later::Rows(Box::new(rest)) }))
     }
 
@@ -139,7 +143,7 @@ impl LongAnswer {
                 bytes => *permit = reader.budget.buffered(bytes as usize).ok_or_else(exhausted)?,
             }
             let ready = [framed(outline.encoded_bytes(), 0).freeze()].into();
-            let rest = Rest { view, flow: reader.flow, outline, failure, _permit: std::mem::take(permit) };
+            let rest = Rest { view, reader: reader.clone(), outline, failure, _permit: std::mem::take(permit) };
             Ok(LongAnswer { ready, later: Later::Rows(Box::new(rest)) })
         }))
     }
@@ -191,9 +195,15 @@ impl LongAnswer {
         loop {
             match std::mem::replace(&mut self.later, Later::Nothing) {
                 Later::Rows(mut rest) => {
-                    let share = Share { flow: rest.flow, cost: CHUNK_BYTES as u64 };
+                    let room = rest.outline.next_rows().and_then(|rows| rest.reader.room_for(rows));
+                    let cost = CHUNK_BYTES + room.as_ref().map_or(0, |(bytes, _)| *bytes);
+                    let share = Share { flow: rest.reader.flow, cost: cost as u64 };
                     self.later = Later::Reading(run_in_turn(share, move || {
-                        let chunk = rest.outline.chunk(&rest.view.get());
+                        let view = rest.view.get();
+                        if let Some((rows, (bytes, permit))) = rest.outline.next_rows().zip(room) {
+                            rows.gather(&view, bytes, permit);
+                        }
+                        let chunk = rest.outline.chunk(&view);
                         (rest, chunk)
                     }));
                 }

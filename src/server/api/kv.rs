@@ -74,7 +74,8 @@ impl kv_server::Kv for Kv {
         let (selection, view) = reader.read(cost, view, select).await?.map_err(store_status)?;
         permit.shrink_to_rows(selection.revisions.len());
         asked.end();
-        Ok(Response::new(RangeStream::new(self.node.clone(), asked, reader.hold(view), request, selection, permit)))
+        let view = reader.hold(view);
+        Ok(Response::new(RangeStream::new(reader, asked, view, request, selection, permit)))
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Answer<pb::PutResponse> {

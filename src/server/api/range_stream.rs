@@ -5,10 +5,11 @@
 //! read from the store while the previous one is being sent.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use lockstep_core::member::apply::range::{self, Selection};
+use bytes::Bytes;
+use lockstep_core::member::apply::outline::Rows;
+use lockstep_core::member::apply::range::Selection;
 use lockstep_core::mvcc::decode_row;
 use lockstep_core::mvcc::read::Error;
 use lockstep_proto::etcdserverpb as pb;
@@ -18,8 +19,8 @@ use tonic::Status;
 use super::asked::Asked;
 use super::budget::Permit;
 use super::held_view::HeldView;
+use super::reader::Reader;
 use super::store_status;
-use crate::node::Node;
 use crate::pool::blocking::{BlockingJob, Share, run_in_turn};
 
 const FIRST_CHUNK_KEYS: usize = 10;
@@ -35,58 +36,59 @@ pub(crate) struct RangeStream {
 type Step = Result<(pb::RangeResponse, Option<Box<Chunks>>), Error>;
 
 struct Chunks {
-    node: Arc<Node>,
+    reader: Reader,
     asked: Asked<'static>,
     view: HeldView,
-    request: pb::RangeRequest,
-    selection: Selection,
-    at: usize,
+    rows: Rows,
+    /// The fields of the last answer.
+    last: pb::RangeResponse,
     keys: usize,
-    /// The permit for the memory of `selection`.
+    /// The permit for the memory of `rows`.
     _permit: Permit,
 }
 
 impl RangeStream {
     /// `selection` must have been made on `view`.
     pub(super) fn new(
-        node: Arc<Node>,
+        reader: Reader,
         asked: Asked<'static>,
         view: HeldView,
         request: pb::RangeRequest,
-        selection: Selection,
+        Selection { revisions, more, count, rev }: Selection,
         permit: Permit,
     ) -> RangeStream {
-        let chunks = Chunks { node, asked, view, request, selection, at: 0, keys: FIRST_CHUNK_KEYS, _permit: permit };
+        let last = pb::RangeResponse { header: reader.node.header(rev), more, count, kvs: Vec::new() };
+        let rows = Rows::of_range(request, revisions);
+        let chunks = Chunks { reader, asked, view, rows, last, keys: FIRST_CHUNK_KEYS, _permit: permit };
         RangeStream { next: Some(start(Box::new(chunks))) }
     }
 }
 
-fn start(chunks: Box<Chunks>) -> BlockingJob<Step> {
-    run_in_turn(Share { flow: chunks.asked.flow, cost: chunks.node.max_request_bytes as u64 }, move || chunks.chunk())
+fn start(mut chunks: Box<Chunks>) -> BlockingJob<Step> {
+    // The first chunks are too few keys to tell the size of the others.
+    let room = (chunks.keys > 8 * FIRST_CHUNK_KEYS).then(|| chunks.reader.room_for(&chunks.rows)).flatten();
+    let cost = chunks.reader.node.max_request_bytes + room.as_ref().map_or(0, |(bytes, _)| *bytes);
+    run_in_turn(Share { flow: chunks.asked.flow, cost: cost as u64 }, move || {
+        if let Some((bytes, permit)) = room {
+            chunks.rows.gather(&chunks.view.get(), bytes, permit);
+        }
+        chunks.chunk()
+    })
 }
 
 impl Chunks {
     fn chunk(mut self: Box<Self>) -> Step {
-        let view = self.view.get();
-        let rows = &self.selection.revisions[self.at..];
-        let rows = &rows[..rows.len().min(self.keys)];
-        let mut chunk = pb::RangeResponse { kvs: Vec::with_capacity(rows.len()), ..Default::default() };
-        let mut bytes = 0;
-        range::each_selected(&view, &self.request, rows, |revision, row| {
-            chunk.kvs.push(decode_row(revision, row)?);
+        let (mut chunk, mut bytes, target) = (pb::RangeResponse::default(), 0, self.reader.node.max_request_bytes);
+        self.rows.each(&self.view.get(), |revision, row| {
+            chunk.kvs.push(decode_row(revision, Bytes::copy_from_slice(row))?);
             bytes += row.len();
-            Ok(bytes / LONGEST_CHUNK < self.node.max_request_bytes)
+            Ok(chunk.kvs.len() < self.keys && bytes / LONGEST_CHUNK < target)
         })?;
-        self.at += chunk.kvs.len();
         let size = chunk.encoded_len();
         self.asked.count_bytes(size);
-        if self.at == self.selection.revisions.len() {
-            chunk.header = self.node.header(self.selection.rev);
-            chunk.more = self.selection.more;
-            chunk.count = self.selection.count;
-            return Ok((chunk, None));
+        if self.rows.is_read() {
+            return Ok((pb::RangeResponse { kvs: chunk.kvs, ..self.last }, None));
         }
-        let target = self.node.max_request_bytes;
         if size < target / 2 {
             self.keys *= 2;
         } else if size > target.saturating_mul(2) {

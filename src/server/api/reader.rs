@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use lockstep_core::member::apply::command::Command;
+use lockstep_core::member::apply::outline::Rows;
 use lockstep_core::member::apply::{Deferred, kv, txn};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::work::{self, Excess};
@@ -24,7 +25,7 @@ use super::{status, store_status};
 use crate::connection::limits::Account;
 use crate::node::{Clearance, Node};
 use crate::pool::blocking::{Share, run_in_turn};
-use crate::pool::turns::Turns;
+use crate::pool::turns::{Held, Turns};
 
 #[derive(Clone)]
 pub(crate) struct Reader {
@@ -52,6 +53,19 @@ impl TxnAnswer {
 }
 
 impl Reader {
+    /// Memory for rows that are read before the client takes them: of the member, and of the connection.
+    pub(super) fn buffer(&self, bytes: usize) -> Option<(Permit, Option<Held>)> {
+        let of_connection = self.buffered.as_ref().map(|buffered| buffered.try_take(bytes as u64));
+        let permit = self.budget.buffered(bytes).filter(|_| !matches!(of_connection, Some(None)))?;
+        Some((permit, of_connection.flatten()))
+    }
+
+    /// As much as there is of the memory in which these rows want to be gathered.
+    pub(super) fn room_for(&self, rows: &Rows) -> Option<(usize, (Permit, Option<Held>))> {
+        let wanted = rows.wanted_bytes()?;
+        [wanted, wanted / 2, wanted / 8].into_iter().find_map(|bytes| Some((bytes, self.buffer(bytes)?)))
+    }
+
     /// Reads a few rows: on this thread, unless that would wait for the disk.
     pub(crate) async fn few<T: Send + 'static>(
         &self,

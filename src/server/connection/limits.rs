@@ -29,6 +29,7 @@ use futures_util::future::Either;
 use hyper::body::{Frame, SizeHint};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::Flow;
+use lockstep_core::member::watch;
 use tokio::time::{Instant, Sleep};
 use tonic::Status;
 use tower::BoxError;
@@ -48,6 +49,7 @@ const CONNECTION_RECEIVED_BYTES: usize = 96 << 20;
 const CONNECTION_UNREAD_BYTES: usize = 64 << 20;
 /// The rows of long answers that are read before the client takes them.
 const CONNECTION_BUFFERED_BYTES: u64 = 64 << 20;
+const CONNECTION_QUEUED_BYTES: usize = 64 << 20;
 const CONNECTION_WATCHED_BYTES: usize = 256 << 20;
 
 /// Headers of up to this size are not charged. They need no limit, because the stream itself occupies more memory.
@@ -80,6 +82,7 @@ struct Usage {
     streams: AtomicUsize,
     received: AtomicUsize,
     unread: AtomicUsize,
+    queued: AtomicUsize,
     watched: AtomicUsize,
     buffered: Turns,
 }
@@ -115,6 +118,7 @@ impl Account {
             streams: zero(),
             received: zero(),
             unread: zero(),
+            queued: zero(),
             watched: zero(),
             buffered: Turns::new(CONNECTION_BUFFERED_BYTES),
         }))
@@ -271,6 +275,31 @@ impl Account {
     pub(crate) fn is_crowded(&self) -> bool {
         const FEW_STREAMS: usize = 64;
         self.0.streams.load(Ordering::Relaxed) > FEW_STREAMS
+    }
+}
+
+impl fmt::Debug for Account {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Account({})", self.0.remote)
+    }
+}
+
+impl watch::Account for Account {
+    fn number(&self) -> u64 {
+        Arc::as_ptr(&self.0).addr() as u64
+    }
+
+    fn has_room(&self, times: usize) -> bool {
+        let (own, pool) = (self.0.queued.load(Ordering::Relaxed), &self.0.limits.queued);
+        pool.allows(own / times, CONNECTION_QUEUED_BYTES, pool.held() / times)
+    }
+
+    fn add(&self, bytes: usize) {
+        self.0.limits.queued.add(&self.0.queued, bytes);
+    }
+
+    fn release(&self, bytes: usize) {
+        self.0.limits.queued.release(&self.0.queued, bytes);
     }
 }
 

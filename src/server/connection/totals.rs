@@ -16,6 +16,8 @@ pub struct Limits {
     pub(super) received: Pool,
     /// Bytes of responses that clients have not read yet.
     pub(super) unread: Pool,
+    /// Bytes of memory of the events that wait on watch streams.
+    pub(super) queued: Pool,
     /// Bytes of memory that watches occupy.
     pub(super) watched: Pool,
     connections: Arc<AtomicUsize>,
@@ -41,6 +43,7 @@ impl Default for Limits {
             streams: pool(100_000, 8),
             received: pool(512 << 20, 64 << 10),
             unread: pool(512 << 20, 64 << 10),
+            queued: pool(256 << 20, 64 << 10),
             watched: pool(1 << 30, 64 << 10),
             connections,
             next_connection: AtomicU64::new(1),

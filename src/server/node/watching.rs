@@ -29,6 +29,7 @@ use tokio::sync::Notify;
 use super::Clearance;
 use super::registry::{MAX_REGISTRIES, Registry};
 use super::threads::{Fatal, RealClock, spawn_task};
+use crate::connection::limits::Account;
 use crate::node::Node;
 use crate::pool::workers::Workers;
 
@@ -217,6 +218,11 @@ impl Watching {
     /// See [`Watchers::set_caller`].
     pub(crate) fn set_caller(&self, stream: StreamId, caller: u64) {
         self.state.lock().subscriber.set_caller(stream, caller);
+    }
+
+    /// See [`Watchers::set_account`].
+    pub(crate) fn set_account(&self, stream: StreamId, account: Account) {
+        self.state.lock().subscriber.set_account(stream, Arc::new(account));
     }
 
     /// Refuses a client's request to create a watcher. The client receives `error` in the order of its requests,

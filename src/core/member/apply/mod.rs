@@ -43,6 +43,7 @@ mod operations;
 pub mod outline;
 pub mod range;
 mod rewrites;
+mod rows;
 mod sweeping;
 pub mod touched;
 pub mod txn;

@@ -8,19 +8,20 @@ use lockstep_proto::etcdserverpb::response_op::Response as Op;
 use lockstep_proto::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse};
 use lockstep_proto::etcdserverpb::{ResponseHeader, TxnResponse};
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use prost::encoding::{WireType, encode_key, encode_varint};
 
+pub use super::rows::Rows;
 use super::{Deferred, Response, kv, range};
 use crate::mvcc::View;
-use crate::mvcc::read::{Error, Revision};
+use crate::mvcc::read::Error;
 use crate::tunable::Tunable;
 
 /// A chunk ends with the row that reaches this size.
 pub const CHUNK_BYTES: usize = 256 << 10;
-const CHUNK: Tunable = Tunable::new(CHUNK_BYTES, 40);
+pub(super) const CHUNK: Tunable = Tunable::new(CHUNK_BYTES, 40);
 
 /// The numbers of fields in etcd's messages.
-const RANGE_KVS: u32 = 2;
+pub(super) const RANGE_KVS: u32 = 2;
 const PUT_PREV_KV: u32 = 2;
 const DELETE_PREV_KVS: u32 = 3;
 const TXN_RESPONSES: u32 = 3;
@@ -38,15 +39,6 @@ pub struct Outline {
 enum Part {
     Encoded(Vec<u8>),
     Rows(Box<Rows>),
-}
-
-/// The `KeyValue`s in one field of a message.
-pub struct Rows {
-    field: u32,
-    request: RangeRequest,
-    revisions: Vec<Revision>,
-    /// The number of rows that were read.
-    pub at: usize,
 }
 
 /// See [`Deferred::reads`].
@@ -89,9 +81,14 @@ impl Outline {
     pub fn memory_bytes(&self) -> usize {
         let bytes = |part: &Part| match part {
             Part::Encoded(bytes) => bytes.len(),
-            Part::Rows(rows) => size_of::<Rows>() + size_of_val(&*rows.revisions),
+            Part::Rows(rows) => rows.memory_bytes(),
         };
         self.parts.iter().map(|part| size_of::<Part>() + bytes(part)).sum()
+    }
+
+    /// The rows that come next, unless other fields come before them.
+    pub fn next_rows(&mut self) -> Option<&mut Rows> {
+        if let Part::Rows(rows) = self.parts.front_mut()? { Some(rows) } else { None }
     }
 
     /// The next bytes of the message; empty after the last ones. `view` may be newer than the answer.
@@ -137,7 +134,7 @@ impl Outline {
     fn write(&mut self, answer: &impl Message, field: u32, reads: Reads<'_, '_>) -> Result<(), Error> {
         self.fields(answer);
         let Some((view, request)) = reads() else { return Ok(()) };
-        self.rows(view, Rows { field, ..Rows::of_range(request.clone(), range::select(view, request)?.revisions) })
+        self.rows(view, Rows::of_range(request.clone(), range::select(view, request)?.revisions).in_field(field))
     }
 
     /// Puts all that `content` adds into a field.
@@ -159,41 +156,13 @@ impl Outline {
 
     /// Reads the rows for their length. So damage is found before the answer begins.
     fn rows(&mut self, view: &View, rows: Rows) -> Result<(), Error> {
-        range::each_selected(view, &rows.request, &rows.revisions[rows.at..], |_, row| {
-            self.encoded_bytes += (key_len(rows.field) + encoded_len_varint(row.len() as u64) + row.len()) as u64;
-            Ok(true)
-        })?;
+        self.encoded_bytes += rows.encoded_bytes(view)?;
         self.parts.push_back(Part::Rows(Box::new(rows)));
         Ok(())
     }
 }
 
-impl Rows {
-    pub fn of_range(request: RangeRequest, mut revisions: Vec<Revision>) -> Rows {
-        revisions.shrink_to_fit();
-        Rows { field: RANGE_KVS, request, revisions, at: 0 }
-    }
-
-    pub fn is_read(&self) -> bool {
-        self.at == self.revisions.len()
-    }
-
-    /// Appends the next rows, until the chunk is full.
-    pub fn read(&mut self, view: &View, chunk: &mut BytesMut) -> Result<(), Error> {
-        let rest = &self.revisions[self.at..];
-        range::each_selected(view, &self.request, rest, |_, row| {
-            if chunk.capacity() == 0 {
-                chunk.reserve(rest.len().saturating_mul(row.len() + 8).min(CHUNK_BYTES) + row.len() + 8);
-            }
-            begin_field(self.field, row.len() as u64, chunk);
-            chunk.put_slice(row);
-            self.at += 1;
-            Ok(chunk.len() < CHUNK.get())
-        })
-    }
-}
-
-fn begin_field(field: u32, length: u64, out: &mut impl BufMut) {
+pub(super) fn begin_field(field: u32, length: u64, out: &mut impl BufMut) {
     encode_key(field, WireType::LengthDelimited, out);
     encode_varint(length, out);
 }

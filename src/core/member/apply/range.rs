@@ -14,7 +14,6 @@
 //! Rows that compare equal stay in key order. etcd does not promise this order, because Go's sort is stable only
 //! for short lists.
 
-use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use bytes::Bytes;
@@ -24,12 +23,14 @@ use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
 
 use crate::mvcc::read::{Error, RangeOptions, Read, Revision};
-use crate::mvcc::{View, decode_row, without_value};
+use crate::mvcc::{Header, View, decode_row, fields_of, without_value};
 use crate::tunable::Tunable;
 
 /// A sort by value holds at most so many bytes of the values, and 16 for each row.
 pub const SORTED_VALUES_BYTES: usize = 128 << 20;
 const SORTED_VALUES: Tunable = Tunable::new(SORTED_VALUES_BYTES, 32);
+/// A key of one byte, its revisions and its version.
+const LEAST_ROW_BYTES: usize = 9;
 
 /// Answers a range request. In the response header, only the revision is set: the newest revision of the reader.
 pub fn range<R: Read + ?Sized>(reader: &R, req: &RangeRequest) -> Result<RangeResponse, Error> {
@@ -42,7 +43,9 @@ pub fn range<R: Read + ?Sized>(reader: &R, req: &RangeRequest) -> Result<RangeRe
     };
     // The index can choose among the keys, and each row is then read when it is needed. That is faster for the queue of
     // a lock. And the filters or the limit may leave a damaged row out.
-    let chooses_few = !needs_values && options.limit == 0 && limit(req).is_some();
+    let chooses_few = !is_sorted_by_value(req)
+        && options.limit == 0
+        && (limit(req).is_some() || needs_values && has_revision_filter(req));
     let (mut found, lacks_rows) = match (!chooses_few).then(|| read(&req.key, &req.range_end)) {
         None | Some(Err(Error::Storage(_))) => {
             (reader.range(&req.key, &req.range_end, RangeOptions { keys_only: true, ..options })?, true)
@@ -105,7 +108,7 @@ pub fn select(view: &View, req: &RangeRequest) -> Result<Selection, Error> {
                 revisions.reverse();
             }
         }
-        _ => revisions = filtered_and_sorted(view, req, &revisions)?,
+        _ => revisions = filtered_and_sorted(view, req, revisions)?,
     }
     let limit = limit(req);
     let more = limit.is_some_and(|limit| revisions.len() > limit);
@@ -118,16 +121,22 @@ pub fn select(view: &View, req: &RangeRequest) -> Result<Selection, Error> {
 /// Answers a range request, or returns `None` if the rows of the answer take more than `limit_bytes`.
 pub fn short(view: &View, req: &RangeRequest, limit_bytes: usize) -> Result<Option<RangeResponse>, Error> {
     let Selection { revisions, more, count, rev } = select(view, req)?;
-    let mut kvs = Vec::with_capacity(revisions.len().min(limit_bytes));
-    let mut bytes = 0;
-    each_selected(view, req, &revisions, |revision, row| {
+    let header = Some(ResponseHeader { revision: rev, ..Default::default() });
+    if let ([one], false) = (&revisions[..], req.keys_only) {
+        let kv = view.row_within(*one, limit_bytes)?.map(|row| decode_row(*one, row)).transpose()?;
+        return Ok(kv.map(|kv| RangeResponse { header, kvs: vec![kv], more, count }));
+    }
+    if revisions.len() > limit_bytes / LEAST_ROW_BYTES {
+        return Ok(None);
+    }
+    let (mut kvs, mut bytes) = (vec![KeyValue::default(); revisions.len()], 0);
+    each_placed(view, req, &revisions, |at, row| {
         bytes += row.len();
         if bytes <= limit_bytes {
-            kvs.push(decode_row(revision, row)?);
+            kvs[at] = decode_row(revisions[at], Bytes::copy_from_slice(row))?;
         }
         Ok(bytes <= limit_bytes)
     })?;
-    let header = Some(ResponseHeader { revision: rev, ..Default::default() });
     Ok((bytes <= limit_bytes).then_some(RangeResponse { header, kvs, more, count }))
 }
 
@@ -144,60 +153,73 @@ pub(crate) fn most_bytes(view: &View, req: &RangeRequest) -> Result<u64, Error> 
     Ok(lengths.iter().rev().take(limit(req).unwrap_or(usize::MAX)).sum())
 }
 
-/// Reads a row of a [`Selection`] and calls `f` with the marshalled `KeyValue` that the answer must contain for
-/// this row.
-pub fn with_selected<T>(
-    view: &View,
-    req: &RangeRequest,
-    revision: Revision,
-    f: impl FnOnce(&[u8]) -> T,
-) -> Result<T, Error> {
-    view.with_row(revision, |row| Ok(f(&as_answered(req, revision, row)?)))?
-}
-
-/// Like [`with_selected`] for each of these rows, until `f` returns `false`. This is faster for consecutive rows.
+/// Calls `f` with the marshalled `KeyValue` that the answer must contain for each of these rows of a [`Selection`],
+/// until `f` returns `false`.
 pub fn each_selected(
     view: &View,
     req: &RangeRequest,
     revisions: &[Revision],
     mut f: impl FnMut(Revision, &[u8]) -> Result<bool, Error>,
 ) -> Result<(), Error> {
-    each_row(view, revisions, !req.keys_only, |revision, row| f(revision, &as_answered(req, revision, row)?))
-}
-
-/// Unless `needs_values` is set, a row may lack its value.
-fn each_row(
-    view: &View,
-    revisions: &[Revision],
-    needs_values: bool,
-    mut f: impl FnMut(Revision, &[u8]) -> Result<bool, Error>,
-) -> Result<(), Error> {
-    if needs_values { view.with_rows(revisions, f) } else { view.with_heads(revisions, |at, head, _| f(at, head)) }
-}
-
-fn as_answered<'a>(req: &RangeRequest, revision: Revision, row: &'a [u8]) -> Result<Cow<'a, [u8]>, Error> {
     if !req.keys_only {
-        return Ok(row.into());
+        return view.with_rows(revisions, f);
     }
-    Ok(without_value(row, revision)?.encode_to_vec().into())
+    let (mut row, mut goes_on) = (Vec::new(), Ok(true));
+    let mut answer = |revision, fields: Header<'_>| {
+        row.clear();
+        fields.encode(&mut row);
+        goes_on = f(revision, &row);
+        goes_on == Ok(true)
+    };
+    match is_by_key(req) {
+        true => view.with_fields(revisions, true, answer)?,
+        false => view.with_heads(revisions, |revision, head, _| Ok(answer(revision, fields_of(revision, head)?)))?,
+    }
+    goes_on.map(drop)
+}
+
+/// Like [`each_selected`], in the fastest order. `f` gets the position of each row in `revisions`.
+fn each_placed(
+    view: &View,
+    req: &RangeRequest,
+    revisions: &[Revision],
+    mut f: impl FnMut(usize, &[u8]) -> Result<bool, Error>,
+) -> Result<(), Error> {
+    if !req.keys_only {
+        return view.with_placed_rows(revisions, f);
+    }
+    let mut places = 0..;
+    each_selected(view, req, revisions, |_, row| f(places.next().expect("it has no end"), row))
+}
+
+/// Whether the keys of the answer ascend.
+fn is_by_key(req: &RangeRequest) -> bool {
+    order(req).is_none_or(|order| order == (SortTarget::Key, false))
 }
 
 /// Filters and sorts the rows at the revisions in `located`, which is in key order.
-fn filtered_and_sorted(view: &View, req: &RangeRequest, located: &[Revision]) -> Result<Vec<Revision>, Error> {
+fn filtered_and_sorted(view: &View, req: &RangeRequest, mut located: Vec<Revision>) -> Result<Vec<Revision>, Error> {
     let (target, is_descending) = order(req).unwrap_or((SortTarget::Key, false));
+    let is_created_within = |created| is_within(req.min_create_revision, req.max_create_revision, created);
+    located.retain(|revision| is_within(req.min_mod_revision, req.max_mod_revision, revision.main));
     let mut ranked = Vec::with_capacity(located.len());
-    view.with_heads(located, |revision, head, _| {
-        let kv = without_value(head, revision)?;
+    let mut rank = |revision: Revision, created, version| {
         let rank = match target {
             SortTarget::Key => ranked.len() as i64,
-            SortTarget::Version => kv.version,
-            SortTarget::Create => kv.create_revision,
-            SortTarget::Mod => kv.mod_revision,
+            SortTarget::Version => version,
+            SortTarget::Create => created,
+            SortTarget::Mod => revision.main,
             SortTarget::Value => 0,
         };
-        ranked.extend(passes(req, &kv).then_some((rank, revision)));
-        Ok(true)
-    })?;
+        ranked.extend(is_created_within(created).then_some((rank, revision)));
+        true
+    };
+    let filters_creation = [req.min_create_revision, req.max_create_revision] != [0; 2];
+    if filters_creation || matches!(target, SortTarget::Version | SortTarget::Create) {
+        view.with_fields(&located, false, |revision, fields| rank(revision, fields.create_revision, fields.version))?;
+    } else {
+        located.iter().for_each(|revision| _ = rank(*revision, 0, 0));
+    }
     sort_ranked(&mut ranked, is_descending);
     let mut rows = Vec::from_iter(ranked.into_iter().map(|(_, revision)| revision));
     if target == SortTarget::Value {
@@ -215,10 +237,11 @@ pub fn sort_by_value(
 ) -> Result<(), Error> {
     let mut ties = Vec::from_iter((rows.len() > 1).then_some((rows, 0)));
     while let Some((mut rows, skipped)) = ties.pop() {
-        let (window, mut ranked) = ((memory_bytes / rows.len()).max(16), Vec::with_capacity(rows.len()));
-        view.with_rows(rows, |revision, row| {
-            let value = decode_row(revision, row)?.value;
-            ranked.push((Box::<[u8]>::from(&value[skipped..value.len().min(skipped + window)]), revision));
+        let window = (memory_bytes / rows.len()).max(16);
+        let mut ranked = Vec::from_iter(rows.iter().map(|revision| (Box::<[u8]>::default(), *revision)));
+        view.with_placed_rows(rows, |at, row| {
+            let value = decode_row(rows[at], row)?.value;
+            ranked[at].0 = value[skipped..value.len().min(skipped + window)].into();
             Ok(true)
         })?;
         sort_ranked(&mut ranked, is_descending);
@@ -279,15 +302,15 @@ fn store_limit(req: &RangeRequest) -> usize {
     }
 }
 
-/// Whether a key passes the revision filters of the request. A bound of zero means that there is no bound; a
-/// negative bound is compared like any other.
+/// Whether a key passes the revision filters of the request.
 fn passes(req: &RangeRequest, kv: &KeyValue) -> bool {
-    let at_least = |bound: i64, rev: i64| bound == 0 || rev >= bound;
-    let at_most = |bound: i64, rev: i64| bound == 0 || rev <= bound;
-    at_most(req.max_mod_revision, kv.mod_revision)
-        && at_least(req.min_mod_revision, kv.mod_revision)
-        && at_most(req.max_create_revision, kv.create_revision)
-        && at_least(req.min_create_revision, kv.create_revision)
+    is_within(req.min_mod_revision, req.max_mod_revision, kv.mod_revision)
+        && is_within(req.min_create_revision, req.max_create_revision, kv.create_revision)
+}
+
+/// A bound of zero means that there is no bound; a negative bound is compared like any other.
+fn is_within(least: i64, most: i64, rev: i64) -> bool {
+    (least == 0 || rev >= least) && (most == 0 || rev <= most)
 }
 
 /// By what the answer is sorted, and whether in descending order. `None` if the sort target or the order is unknown.

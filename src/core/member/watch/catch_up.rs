@@ -8,8 +8,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use lockstep_proto::mvccpb::KeyValue;
-
 use super::deliver::{Changed, Round};
 use super::large::PREVIOUS_PER_ROW;
 use super::machine::Watchers;
@@ -51,12 +49,18 @@ impl Watchers {
         }
         self.cancel_skipped(view);
         let view = longer.as_ref().unwrap_or(view);
-        self.long.retain(|revision, _| self.cursors.within(*revision, *revision).next().is_some());
+        self.long.retain(|revision, long| {
+            let is_awaited = matches!(long, Long::Outlined(_)) && self.stalled.waits_at(*revision);
+            is_awaited || self.cursors.within(*revision, *revision).next().is_some()
+        });
         if self.cursors.first().is_none() || view.sweep_step() {
             return;
         }
         let upto = self.revision.min(view.rev());
-        let Some(from) = self.cursors.begin_turn(upto) else { return };
+        let Some((from, first)) = self.cursors.begin_turn(upto) else { return };
+        if !self.long.contains_key(&from) && self.replay(view, first, upto) {
+            return;
+        }
         let read = match self.long.remove(&from) {
             Some(Long::Changes(sub, changes)) => self.read_long(view, Revision { main: from, sub }, changes),
             Some(Long::Outlining(outline)) if outline.fits(view) => self.extend_outline(view, outline).map(|()| None),
@@ -78,9 +82,13 @@ impl Watchers {
             }
         };
         self.cursors.end_turn(last + 1);
+        self.serve(view, changes, last, self.cursors.within(from, last).collect());
+    }
+
+    /// Sends these watchers their changes, of which none is missing up to the revision `last`.
+    pub(super) fn serve(&mut self, view: &View, changes: Vec<Changed>, last: i64, mut served: Vec<usize>) {
         let mut round =
             Round::new(view, changes.into_iter(), &self.groups, self.options.fragment_bytes, self.chunks_made);
-        let mut served: Vec<usize> = self.cursors.within(from, last).collect();
         sometimes!(served.len() > 1, "several watchers caught up together");
         if round.crowd().is_some() {
             served.sort_by_key(|watcher| self.watchers[*watcher].caller != self.cursors.turn);
@@ -171,10 +179,7 @@ impl Watchers {
                 return Ok(Some((changes, reached)));
             }
             (bytes, reached) = (bytes + key.len() + value_bytes.unwrap_or(0), revision.main);
-            let version = i64::from(value_bytes.is_some());
-            let mut changed = Changed::from(KeyValue { key, mod_revision: reached, version, ..KeyValue::default() });
-            changed.unread = value_bytes.and(Some(revision));
-            changes.push(changed);
+            changes.push(Changed::indexed(revision, key, value_bytes.is_some()));
         }
         Ok(Some((changes, last)))
     }

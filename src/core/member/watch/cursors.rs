@@ -41,15 +41,22 @@ impl Cursors {
         self.all.range((from, 0)..=(last, usize::MAX)).map(|(_, watcher)| *watcher)
     }
 
-    /// The revision with which the next step begins. It is at most `upto`.
-    pub(super) fn begin_turn(&mut self, upto: i64) -> Option<i64> {
+    /// The watchers whose next revision is `at`, beginning with those of the caller whose turn it is. Some come twice.
+    pub(super) fn in_turn(&self, at: i64) -> impl Iterator<Item = usize> {
+        let own =
+            self.callers.get(&self.turn).into_iter().flat_map(move |(own, _)| own.range((at, 0)..=(at, usize::MAX)));
+        own.map(|(_, watcher)| *watcher).chain(self.within(at, at))
+    }
+
+    /// The revision with which the next step begins, and a watcher that is there. The revision is at most `upto`.
+    pub(super) fn begin_turn(&mut self, upto: i64) -> Option<Cursor> {
         let mut callers = self.callers.range((Excluded(self.turn), Unbounded)).chain(self.callers.range(..=self.turn));
-        let (caller, from) = callers.find_map(|(caller, (own, reached))| {
+        let (caller, cursor) = callers.find_map(|(caller, (own, reached))| {
             let mut choices = own.range((reached + 1, 0)..).take(1).chain(own.first());
-            choices.find(|(from, _)| *from <= upto).map(|(from, _)| (*caller, *from))
+            choices.find(|(from, _)| *from <= upto).map(|cursor| (*caller, *cursor))
         })?;
         self.turn = caller;
-        Some(from)
+        Some(cursor)
     }
 
     pub(super) fn end_turn(&mut self, reached: i64) {

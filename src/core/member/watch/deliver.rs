@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use lockstep_proto::mvccpb::{Event, KeyValue, event::EventType};
 use prost::Message;
 
@@ -180,7 +181,7 @@ impl<'a> Round<'a> {
                 continue;
             }
             if let Some(revision) = changed.unread {
-                *changed = self.view.with_row(revision, |row| decode_row(revision, row))??.into();
+                *changed = decode_row(revision, self.view.with_row(revision, Bytes::copy_from_slice)?)?.into();
             }
             let must_read = wants.prev_kv && changed.prev.is_none();
             if must_read && self.previous_bytes == 0 {
@@ -211,6 +212,12 @@ impl From<KeyValue> for Changed {
 }
 
 impl Changed {
+    /// A change as the key index knows it.
+    pub(super) fn indexed(revision: Revision, key: Bytes, is_put: bool) -> Changed {
+        let kv = KeyValue { key, mod_revision: revision.main, version: is_put.into(), ..KeyValue::default() };
+        Changed { kv, prev: None, unread: is_put.then_some(revision) }
+    }
+
     /// About how much memory it takes, also as an event.
     pub(super) fn memory_bytes(&self) -> usize {
         let versions = self.prev.iter().flatten().chain([&self.kv]);

@@ -36,6 +36,14 @@ struct Group {
 }
 
 impl Keys {
+    /// The `key` and the `range_end` of a request.
+    pub(super) fn bounds(&self) -> (&[u8], &[u8]) {
+        match self {
+            Keys::One(key) => (key, b""),
+            Keys::Range(range) => (&range.begin, range.end.as_deref().unwrap_or(b"\0")),
+        }
+    }
+
     /// Whether it has a key from `least` up to and including `greatest`.
     pub(super) fn meets(&self, least: &[u8], greatest: &[u8]) -> bool {
         match self {
@@ -96,8 +104,13 @@ impl Groups {
     /// Whether a watcher of this key is not synced.
     pub(super) fn is_behind(&self, key: &[u8]) -> bool {
         let mut is_behind = false;
-        self.of_key(key, |group| is_behind |= self.groups[group].synced.len() < self.groups[group].watchers);
+        self.of_key(key, |group| is_behind |= self.behind(group) > 0);
         is_behind
+    }
+
+    /// How many watchers of this group are not synced.
+    pub(super) fn behind(&self, group: usize) -> usize {
+        self.groups[group].watchers - self.groups[group].synced.len()
     }
 
     pub(super) fn watches(&self, group: usize, key: &[u8]) -> bool {

@@ -1,12 +1,12 @@
 //! Catching up over a very large revision: makes its [`Outline`] in steps, and then serves the watchers from that.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 
 use super::catch_up::Long;
 use super::deliver::{Chunk, Wants};
 use super::machine::Watchers;
-use super::outline::{Held, Outline, Unread};
+use super::outline::{Held, Hold, Outline, Unread};
 use super::response::Events;
 use crate::mvcc::View;
 use crate::mvcc::read::Error;
@@ -17,28 +17,37 @@ use crate::tunable::Tunable;
 pub(super) const PREVIOUS_PER_ROW: usize = 4;
 /// A step serves further groups of watchers until it has passed so many changes.
 const MOST_WORK: Tunable = Tunable::new(100_000, 4);
-/// Unread events keep their view for this long. It keeps the pages of the store's file from being used again.
+/// A step serves at most so many watchers.
+const MOST_WATCHERS: Tunable = Tunable::new(1_024, 2);
+/// Unread events keep their view until no client has taken any for this long, and at most for `MOST_HOLDS` times as
+/// long. The view keeps the pages of the store's file from being used again.
 const HELD_MS: u64 = 30_000;
+const MOST_HOLDS: u32 = 20;
 
-/// The views of unread events, each with the time at which it is released.
+/// The views of unread events, each with the time at which it is released, and how often it may still be renewed.
 #[derive(Debug, Default)]
-pub(super) struct Holds(VecDeque<(Instant, Weak<Held>)>);
+pub(super) struct Holds(VecDeque<(Instant, Weak<Held>, u32)>);
 
 impl Holds {
     fn hold(&mut self, now: Instant, view: &Arc<View>) -> Arc<Held> {
-        let held = Arc::new(Held::new(Some(view.clone())));
-        self.0.retain(|(_, held)| held.strong_count() > 0);
-        self.0.push_back((Instant(now.0 + HELD_MS), Arc::downgrade(&held)));
+        let held = Arc::new(Held::new(Hold { view: Some(view.clone()), was_read: false }));
+        self.0.retain(|(_, held, _)| held.strong_count() > 0);
+        self.0.push_back((Instant(now.0 + HELD_MS), Arc::downgrade(&held), MOST_HOLDS - 1));
         held
     }
 
     pub(super) fn is_due(&self, now: Instant) -> bool {
-        self.0.front().is_some_and(|(due, _)| *due <= now)
+        self.0.front().is_some_and(|(due, ..)| *due <= now)
     }
 
     pub(super) fn release(&mut self, now: Instant) {
-        while let Some((_, held)) = self.0.pop_front_if(|(due, _)| *due <= now) {
-            held.upgrade().inspect(|held| *held.lock() = None);
+        while let Some((_, weak, renewals)) = self.0.pop_front_if(|(due, ..)| *due <= now) {
+            let Some(held) = weak.upgrade() else { continue };
+            let mut hold = held.lock();
+            match std::mem::take(&mut hold.was_read) && renewals > 0 {
+                true => self.0.push_back((Instant(now.0 + HELD_MS), weak, renewals - 1)),
+                false => hold.view = None,
+            }
         }
     }
 }
@@ -70,24 +79,26 @@ impl Watchers {
     pub(super) fn serve_outline(&mut self, newest: &Arc<View>, outline: Arc<Outline>) {
         let main = outline.main;
         let held = self.holds.hold(self.now, newest);
-        let mut waiting = Vec::from_iter(self.cursors.within(main, main));
-        waiting.sort_by_key(|watcher| self.watchers[*watcher].caller != self.cursors.turn);
+        let mut seen = BTreeSet::new();
+        let waiting = self.cursors.in_turn(main).filter(|watcher| seen.insert(*watcher));
+        let waiting = Vec::from_iter(waiting.take(MOST_WATCHERS.get()));
         let mut made = BTreeMap::<(usize, Wants), Result<Vec<Chunk>, Error>>::new();
         let mut work = 0;
-        let mut has_more = false;
+        let mut is_of_use = false;
         for watcher in waiting {
             let w = &self.watchers[watcher];
             let (group, wants) = (w.group, w.wants);
             if !self.has_capacity(w.stream) {
                 self.fall_behind(watcher, main);
+                is_of_use |= outline.has_previous || !wants.prev_kv;
                 continue;
             }
             // Such a watcher has come later, and gets an outline of its own.
             if wants.prev_kv && !outline.has_previous {
                 continue;
             }
+            is_of_use = true;
             if work > MOST_WORK.get() && !made.contains_key(&(group, wants)) {
-                has_more = true;
                 continue;
             }
             let chunks = made.entry((group, wants)).or_insert_with(|| {
@@ -104,7 +115,7 @@ impl Watchers {
                 Err(error) => self.meet_damage(watcher, main, error),
             }
         }
-        if has_more {
+        if is_of_use && (self.stalled.waits_at(main) || self.cursors.within(main, main).next().is_some()) {
             self.long.insert(main, Long::Outlined(outline));
         }
     }

@@ -11,6 +11,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use slab::Slab;
 
+use super::account::Account;
 use super::catch_up::Long;
 use super::cursors::Cursors;
 use super::deliver::{Changed, Chunk, Round, Wants};
@@ -19,6 +20,7 @@ use super::intervals::Range;
 use super::large::Holds;
 use super::response::{Response, What};
 use super::shield::{Bursts, Shielded};
+use super::stalled::Stalled;
 use crate::member::apply::Change;
 use crate::member::error::EtcdError;
 use crate::mvcc::View;
@@ -94,9 +96,6 @@ pub struct Options {
     /// Limit of the data that waits to be sent on one stream. Once this limit is reached, the stream's watchers
     /// fall behind. A few responses of 1 MiB or more do not count, if their watchers have kept up until then.
     pub stream_bytes: usize,
-    /// Limit of the data that waits on all streams together. Once this limit is reached, a stream gets more data
-    /// only when all its earlier data has been sent.
-    pub total_bytes: usize,
     /// The limits, in rows and in bytes, of what one step of catching up reads. A single revision may exceed them.
     pub catch_up_rows: usize,
     pub catch_up_bytes: usize,
@@ -108,7 +107,6 @@ impl Default for Options {
             progress_interval_ms: 600_000,
             fragment_bytes: 2 << 20,
             stream_bytes: 1 << 20,
-            total_bytes: 256 << 20,
             catch_up_rows: 512,
             catch_up_bytes: 512 << 10,
         }
@@ -127,7 +125,7 @@ pub struct Totals {
 }
 
 /// The [`Response::charge`] of a response without events, in bytes. The charge of other responses also includes
-/// their events, unless these were just sent to another watcher of the same stream.
+/// the memory of their events, unless these were just sent to another watcher of the same stream.
 const RESPONSE_CHARGE: usize = 64;
 /// Synced watchers that need more previous values at once fall behind, and read them in steps.
 const PREVIOUS_BYTES: Tunable = Tunable::new(64 << 20, 8);
@@ -157,6 +155,7 @@ pub struct Watchers {
     pub(super) outlines: bool,
     pub(super) holds: Holds,
     pub(super) shielded: Shielded,
+    pub(super) stalled: Stalled,
     catch_up_asked: bool,
     /// See [`Watchers::wait_for_repairs`].
     patience_ms: u64,
@@ -190,13 +189,16 @@ pub(super) struct Stream {
     /// The watchers by the ids that the client uses. A watcher that was canceled because of a compaction keeps its
     /// id until the client cancels it too, as in etcd.
     watchers: BTreeMap<i64, usize>,
-    queued: usize,
+    pub queued: usize,
+    /// See [`Watchers::set_account`].
+    pub account: Option<Arc<dyn Account>>,
     bursts: Bursts,
     /// The numbers of the last consecutive chunks that were sent on this stream. If these chunks are sent to another
     /// watcher next, their events are not charged again.
     counted: std::ops::Range<u64>,
     /// Watchers that are behind, and wait until the stream has capacity.
-    stalled: BTreeSet<usize>,
+    pub stalled: BTreeSet<usize>,
+    pub next_resumed: usize,
     behind: usize,
     early: usize,
     /// Set while a progress request is unanswered: the newest published revision at the time of the request. The
@@ -216,6 +218,8 @@ pub(super) struct Watcher {
     pub start: i64,
     pub wants: Wants,
     pub caller: u64,
+    /// The key index does not help this watcher to catch up.
+    pub scans: bool,
     /// This watcher receives no progress notification with a lower revision than this one. A client that resumed
     /// from a lower revision would receive changes from before the start of its watcher.
     progress_from: i64,
@@ -254,6 +258,7 @@ impl Watchers {
             outlines: false,
             holds: Holds::default(),
             shielded: Shielded::default(),
+            stalled: Stalled::default(),
             catch_up_asked: false,
             patience_ms: 0,
             is_resting: false,
@@ -302,6 +307,7 @@ impl Watchers {
             Input::CatchUp(view) => {
                 self.catch_up_asked = false;
                 self.catch_up(&view);
+                self.resume_further();
                 if !self.is_resting && self.cursors.first().is_some_and(|(next, _)| *next <= view.rev()) {
                     self.ask_for_catch_up();
                 }
@@ -333,7 +339,7 @@ impl Watchers {
     /// Whether an [`Input::Tick`] has anything to do at this time.
     pub fn needs_tick(&self, now: Instant) -> bool {
         let is_due = self.ticks.first().is_some_and(|(due, _)| *due <= now) || self.holds.is_due(now);
-        is_due || self.is_resting || !self.shielded.watchers.is_empty()
+        is_due || self.is_resting || self.stalled.needs_tick() || !self.shielded.watchers.is_empty()
     }
 
     /// Notifies the streams that have requested progress lately of a new revision, before they ask again. Kubernetes
@@ -354,6 +360,13 @@ impl Watchers {
     pub(crate) fn set_caller(&mut self, stream: StreamId, caller: u64) {
         if let Some(stream) = self.by_id.get(&stream) {
             self.streams[*stream].caller = caller;
+        }
+    }
+
+    /// The responses of this stream count towards `account`. It must have none yet.
+    pub fn set_account(&mut self, stream: StreamId, account: Arc<dyn Account>) {
+        if let Some(stream) = self.by_id.get(&stream) {
+            self.streams[*stream].account = Some(account);
         }
     }
 
@@ -391,6 +404,8 @@ impl Watchers {
             bursts: Bursts::default(),
             counted: 0..0,
             stalled: BTreeSet::new(),
+            next_resumed: 0,
+            account: None,
             behind: 0,
             early: 0,
             progress_asked: None,
@@ -404,7 +419,9 @@ impl Watchers {
         while let Some((_, watcher)) = self.streams[index].watchers.pop_first() {
             self.remove(watcher);
         }
+        self.forget_stream(index);
         let stream = self.streams.remove(index);
+        stream.account.inspect(|account| account.release(stream.queued));
         self.awaited.remove(&index);
         self.eager.remove(&index);
         self.queued -= stream.queued;
@@ -465,6 +482,7 @@ impl Watchers {
             caller: self.streams[stream].caller,
             group: self.groups.join(keys),
             state: State::Compacted,
+            scans: false,
             next,
             start: next,
             wants: Wants {
@@ -632,18 +650,12 @@ impl Watchers {
             self.watchers[watcher].is_idle = false;
             if !is_within {
                 let bytes = self.queued - std::mem::replace(&mut queued, self.queued);
-                if self.streams[stream].bursts.accepts(bytes) && self.may_burst(watcher) {
+                if self.streams[stream].bursts.accepts(bytes) && self.has_kept_up(watcher) {
                     self.streams[stream].bursts.add(bytes);
                 }
             }
         }
         None
-    }
-
-    /// Whether the watcher has kept up, and the other streams leave memory to spare.
-    fn may_burst(&self, watcher: usize) -> bool {
-        let of_others = self.queued - self.streams[self.watchers[watcher].stream].queued;
-        self.has_kept_up(watcher) && of_others < self.options.total_bytes / 4
     }
 
     fn has_kept_up(&self, watcher: usize) -> bool {
@@ -657,16 +669,8 @@ impl Watchers {
         stream.queued -= charge;
         stream.bursts.taken(charge);
         self.queued -= charge;
-        if stream.stalled.is_empty() || stream.load() > self.options.stream_bytes / 2 || !self.has_capacity(index) {
-            return;
-        }
-        for watcher in std::mem::take(&mut self.streams[index].stalled) {
-            let w = &mut self.watchers[watcher];
-            w.state = State::Behind;
-            self.cursors.insert(w.caller, (w.next, watcher));
-            self.shielded.resumed(watcher);
-        }
-        self.ask_for_catch_up();
+        stream.account.as_ref().inspect(|account| account.release(charge));
+        self.resume_after_taken(index);
     }
 
     fn tick(&mut self, now: Instant) {
@@ -674,6 +678,7 @@ impl Watchers {
             self.ask_for_catch_up();
         }
         self.holds.release(now);
+        self.resume_starved();
         self.shielded.tick(now, |watcher| self.watchers[watcher].state == State::Stalled);
         while let Some(&(due, stream)) = self.ticks.first().filter(|(due, _)| *due <= now) {
             self.ticks.remove(&(due, stream));
@@ -708,11 +713,6 @@ impl Watchers {
         }
     }
 
-    pub(super) fn has_capacity(&self, stream: usize) -> bool {
-        let stream = &self.streams[stream];
-        stream.queued == 0 || stream.load() < self.options.stream_bytes && self.queued < self.options.total_bytes
-    }
-
     pub(super) fn ask_for_catch_up(&mut self) {
         if !self.catch_up_asked && self.cursors.first().is_some() {
             self.catch_up_asked = true;
@@ -741,8 +741,7 @@ impl Watchers {
             w.state = State::Behind;
             self.cursors.insert(w.caller, (next, watcher));
         } else {
-            w.state = State::Stalled;
-            self.streams[stream].stalled.insert(watcher);
+            self.stall(watcher);
         }
         self.streams[stream].behind += 1;
         self.behind += 1;
@@ -760,7 +759,7 @@ impl Watchers {
                 return;
             }
             State::Behind => self.cursors.remove(caller, (next, watcher)),
-            State::Stalled => drop(self.streams[stream].stalled.remove(&watcher)),
+            State::Stalled => self.unstall(watcher),
             State::Compacted => return,
         }
         self.shielded.watchers.remove(&watcher);
@@ -793,7 +792,7 @@ impl Watchers {
         if !is_counted {
             *counted = if counted.end == chunk.number { counted.start } else { chunk.number }..chunk.number + 1;
         }
-        let charge = RESPONSE_CHARGE + if is_counted { 0 } else { chunk.events.encoded_len() };
+        let charge = RESPONSE_CHARGE + if is_counted { 0 } else { chunk.events.memory_bytes() };
         let what = What::Events { events: chunk.events.clone(), more: chunk.more };
         self.send_charged(stream, watch_id, revision, what, charge);
     }
@@ -801,6 +800,7 @@ impl Watchers {
     fn send_charged(&mut self, stream: usize, watch_id: i64, revision: i64, what: What, charge: usize) {
         let s = &mut self.streams[stream];
         s.queued += charge;
+        s.account.as_ref().inspect(|account| account.add(charge));
         self.queued += charge;
         let response = Response { watch_id, revision, what, charge };
         self.effects.push(Effect::Send { stream: s.id, response });
@@ -827,8 +827,12 @@ impl Watchers {
 
 impl Stream {
     /// The bytes that count against [`Options::stream_bytes`].
-    fn load(&self) -> usize {
+    pub(super) fn load(&self) -> usize {
         self.queued - self.bursts.bytes
+    }
+
+    pub(super) fn account_number(&self) -> u64 {
+        self.account.as_ref().map_or(0, |account| account.number())
     }
 
     /// Returns the id for a new watcher: the id that the client has chosen, or the next free id if `chosen` is 0.

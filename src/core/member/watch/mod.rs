@@ -41,6 +41,7 @@
 //! 5. A watcher whose stream is full becomes unsynced, and costs nothing until the queue has space. It then reads the
 //!    history from the newest view in chunks of 512 rows or 512 KiB. Watchers that need the same rows share a chunk. If
 //!    compaction overtakes a watcher, the watcher is canceled with `compact_revision`.
+//!    A watcher of few keys that begins in the past takes its changes from the key index instead.
 //! 6. The events of a revision that would take more than 4 MiB stay in the store, until the client takes them.
 //!
 //! # Surprises shared with etcd
@@ -48,6 +49,7 @@
 //! * A watcher that a compaction has canceled keeps its ID until the client cancels it. The header's revision is 0.
 //! * Closing the request side of a stream does not end the stream.
 
+mod account;
 mod catch_up;
 mod cursors;
 mod deliver;
@@ -57,10 +59,13 @@ mod intervals;
 mod large;
 mod machine;
 mod outline;
+mod replay;
 mod response;
 mod shield;
+mod stalled;
 mod subscriber;
 
+pub use account::Account;
 pub use feed::Feed;
 pub use machine::{Effect, Input, Options, StreamId, Totals, Watchers};
 pub use outline::Unread;

@@ -25,6 +25,8 @@ const EVENTS: u32 = 11;
 const TYPE: u32 = 1;
 const KV: u32 = 2;
 const PREV_KV: u32 = 3;
+/// The watcher of a single key unpacks so many changes.
+const PIECE_CHANGES: usize = 64;
 
 /// The changes of one revision, as far as they have been read. A change is known by its sub revision.
 #[derive(Clone, Debug)]
@@ -35,6 +37,8 @@ pub(super) struct Outline {
     /// Whether a compaction had removed these versions when it began.
     is_compacted: bool,
     pieces: Vec<Piece>,
+    /// Whether the keys of the pieces ascend, as those of one deletion do.
+    is_sorted: bool,
     /// Why the row of a change, or that of its previous version, cannot be read.
     damage: BTreeMap<(i64, Part), Error>,
 }
@@ -45,7 +49,7 @@ enum Part {
     Previous,
 }
 
-/// The changes of one step. Each key leaves out what it shares with the one before.
+/// Consecutive changes. Each key leaves out what it shares with the one before.
 #[derive(Clone, Debug)]
 struct Piece {
     subs: Range<i64>,
@@ -64,7 +68,14 @@ struct Change {
 }
 
 /// The view that has the rows of unread events, until it is released for a client that takes too long.
-pub(super) type Held = Mutex<Option<Arc<View>>>;
+#[derive(Debug)]
+pub(super) struct Hold {
+    pub view: Option<Arc<View>>,
+    /// Whether a client has taken events lately.
+    pub was_read: bool,
+}
+
+pub(super) type Held = Mutex<Hold>;
 
 /// The events of one response, whose rows are still in the store.
 #[derive(Clone, Debug)]
@@ -81,7 +92,7 @@ pub struct Unread {
 impl Outline {
     pub(super) fn new(view: &View, main: i64, has_previous: bool) -> Outline {
         let is_compacted = view.compact_rev() >= main;
-        Outline { main, has_previous, is_compacted, pieces: Vec::new(), damage: BTreeMap::new() }
+        Outline { main, has_previous, is_compacted, pieces: Vec::new(), is_sorted: true, damage: BTreeMap::new() }
     }
 
     /// Whether this view has the previous versions that the outline has found so far.
@@ -125,7 +136,10 @@ impl Outline {
                 break;
             }
         }
-        self.pieces.extend(Piece::of(&changes));
+        for piece in changes.chunks(PIECE_CHANGES).filter_map(Piece::of) {
+            self.is_sorted &= self.pieces.last().is_none_or(|before| before.greatest <= piece.least);
+            self.pieces.push(piece);
+        }
         Ok(changes.len())
     }
 
@@ -232,14 +246,18 @@ impl Unread {
         to: &mut BytesMut,
         until_bytes: usize,
     ) -> Result<Option<i64>, Error> {
-        let held = self.held.lock().clone();
+        let held = {
+            let mut hold = self.held.lock();
+            hold.was_read = true;
+            hold.view.clone()
+        };
         // A compaction at this very revision removes the previous values.
         let oldest = self.outline.main - i64::from(!self.outline.is_compacted);
         let has_rows = |view: &Arc<View>| view.compact_rev() <= oldest;
-        let view = held.or_else(|| Some(newest()).filter(has_rows)).ok_or(Error::Compacted)?;
+        let view = held.or_else(|| Some(newest()).filter(has_rows));
         let mut next = from;
         self.each(from, |change| {
-            self.encode_event(&view, change, to)?;
+            self.encode_event(view.as_deref(), change, to)?;
             next = change.sub + 1;
             Ok(to.len() < until_bytes)
         })?;
@@ -259,11 +277,16 @@ impl Unread {
     fn each(&self, from: i64, mut f: impl FnMut(&Change) -> Result<bool, Error>) -> Result<usize, Error> {
         let subs = from.max(self.subs.start)..self.subs.end;
         let pieces = &self.outline.pieces[self.outline.pieces.partition_point(|piece| piece.subs.end <= subs.start)..];
+        let below = |piece: &Piece| self.outline.is_sorted && *piece.greatest < *self.keys.bounds().0;
+        let pieces = &pieces[pieces.partition_point(below)..];
         let mut change = Change::default();
         let mut passed = 0;
         for piece in pieces.iter().take_while(|piece| piece.subs.start < subs.end) {
             passed += 1;
             if !self.keys.meets(&piece.least, &piece.greatest) {
+                if self.outline.is_sorted {
+                    break;
+                }
                 continue;
             }
             let mut packed = &piece.packed[..];
@@ -291,7 +314,8 @@ impl Unread {
         change.row_bytes.map_or_else(deletion, field_bytes) + self.previous(change).map_or(0, |it| field_bytes(it.1))
     }
 
-    fn encode_event(&self, view: &View, change: &Change, to: &mut BytesMut) -> Result<(), Error> {
+    /// A deletion without its previous value needs no view.
+    fn encode_event(&self, view: Option<&View>, change: &Change, to: &mut BytesMut) -> Result<(), Error> {
         let main = self.outline.main;
         begin_field(EVENTS, self.event_bytes(change), to);
         match change.row_bytes {
@@ -306,9 +330,15 @@ impl Unread {
     }
 }
 
-fn encode_row(view: &View, field: u32, (revision, bytes): (Revision, usize), to: &mut BytesMut) -> Result<(), Error> {
+fn encode_row(
+    view: Option<&View>,
+    field: u32,
+    (revision, bytes): (Revision, usize),
+    to: &mut BytesMut,
+) -> Result<(), Error> {
     begin_field(field, bytes, to);
-    let fits = view.with_row(revision, |row| (row.len() == bytes).then(|| to.put_slice(row)))?;
+    let fits =
+        view.ok_or(Error::Compacted)?.with_row(revision, |row| (row.len() == bytes).then(|| to.put_slice(row)))?;
     fits.ok_or_else(|| Error::Storage(format!("the row of revision {}.{} has changed", revision.main, revision.sub)))
 }
 

@@ -74,7 +74,8 @@ impl MaybeUnread for Events {
 }
 
 impl Events {
-    pub fn new(events: Vec<Event>) -> Events {
+    pub fn new(mut events: Vec<Event>) -> Events {
+        events.shrink_to_fit();
         let message = WatchResponse { events, ..Default::default() };
         Events { encoded_len: message.encoded_len(), message, ..Events::default() }
     }
@@ -95,6 +96,14 @@ impl Events {
     /// The length of [`Events::message()`] when it is marshalled.
     pub fn encoded_len(&self) -> usize {
         self.encoded_len
+    }
+
+    /// The memory of these events while they wait. For a small event, that is many times its length.
+    pub(super) fn memory_bytes(&self) -> usize {
+        // Each row is an allocation, and has a counter of references.
+        const ROWS_BYTES: usize = 96;
+        let unread = self.unread.as_ref().map_or(0, |_| size_of::<Unread>());
+        size_of::<Events>() + unread + self.encoded_len + self.list().len() * (size_of::<Event>() + ROWS_BYTES)
     }
 
     /// [`Events::message()`], marshalled once and then shared. The complete `WatchResponse` is the marshalled

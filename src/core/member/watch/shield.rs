@@ -15,7 +15,7 @@ const SHIELD_MS: u64 = 60_000;
 /// They wait this long if the streams of all these watchers stay full.
 const STALLED_MS: u64 = 5_000;
 /// A response of this size is a burst.
-const BURST_BYTES: Tunable = Tunable::new(1 << 20, 400);
+const BURST_BYTES: Tunable = Tunable::new(1 << 20, 1_200);
 /// Further bursts fill the stream, until the client has taken these.
 const MOST_BURSTS: usize = 4;
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use lockstep_proto::etcdserverpb::WatchRequest;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 
+use super::account::Account;
 use super::feed::Feed;
 use super::groups::Keys;
 use super::machine::{self, Effect, Input, StreamId, Watchers};
@@ -52,6 +53,11 @@ impl Subscriber {
     /// See [`Watchers::set_caller`].
     pub fn set_caller(&mut self, stream: StreamId, caller: u64) {
         self.watchers.set_caller(stream, caller);
+    }
+
+    /// See [`Watchers::set_account`].
+    pub fn set_account(&mut self, stream: StreamId, account: Arc<dyn Account>) {
+        self.watchers.set_account(stream, account);
     }
 
     /// See [`Watchers::wait_for_repairs`].

@@ -15,6 +15,7 @@
 
 mod block;
 mod build;
+mod changes;
 mod extent;
 mod keys;
 mod prune;
@@ -29,6 +30,7 @@ use parking_lot::{Mutex, RwLock};
 
 use self::block::{Block, Entry};
 pub(super) use self::build::Builder;
+pub(crate) use self::changes::{Changes, IndexedChange};
 pub(crate) use self::extent::{Extent, Reach};
 use self::prune::Moving;
 pub(crate) use self::sizes::Meters;
@@ -41,6 +43,8 @@ use super::digests::Digests;
 use super::key_index::{KeyIndex, Mark};
 use super::pages::Pages;
 use super::read::Revision;
+use super::row::Header;
+use super::view::after;
 use crate::tunable::Tunable;
 
 /// The approximate number of keys that a walk over the index visits before it releases the lock for a moment.
@@ -103,7 +107,7 @@ pub(super) struct Described {
     pub key: Bytes,
     pub revision: Revision,
     /// The key's creation revision and version at `revision`. `None` if the key has changed after `revision`,
-    /// because the index has these numbers only for the last change.
+    /// because the index has these numbers only for the last change; or if it has a lease, and that is needed.
     pub origin: Option<(i64, i64)>,
 }
 
@@ -131,10 +135,10 @@ struct Blocks {
 
 impl Index {
     /// Adds a put. Returns the key's creation revision and version after the put.
-    pub(super) fn put(&self, key: &[u8], revision: Revision, value_bytes: usize) -> (i64, i64) {
+    pub(super) fn put(&self, key: &[u8], mark: Mark) -> (i64, i64) {
         let mut inner = self.inner.write();
         inner.overtake_sweep(key);
-        inner.put(key, Mark::new(revision, Some(value_bytes)))
+        inner.put(key, mark)
     }
 
     /// Adds a deletion. Returns `false` if the key does not exist before it.
@@ -210,12 +214,44 @@ impl Index {
         range: KeyRange<'_>,
         at: i64,
         want: usize,
+        needs_lease: bool,
     ) -> Result<(Vec<Described>, usize), Pruned> {
         self.select(range, following(at), want, |entry, revision| Described {
             key: entry.key().to_vec().into(),
             revision,
-            origin: entry.index.origin(revision),
+            origin: entry.index.head(revision, needs_lease),
         })
+    }
+
+    /// Calls `f` for the first of `revisions`, with the fields of their rows but the value, if the index has these. The
+    /// keys of `revisions` ascend from `from` on, and others may lie between them. Ends where the next one is not near.
+    pub(super) fn heads(
+        &self,
+        from: &[u8],
+        revisions: &[Revision],
+        needs_lease: bool,
+        mut f: impl FnMut(Option<Header<'_>>),
+    ) {
+        let (mut rest, mut passed, mut buffer) = (revisions, 0, Vec::new());
+        // No compaction is beyond the newest revision.
+        let _ = self.walk_while(KeyRange::From(from), NEWEST, |_, block, from, to| {
+            for entry in block.entries(from..to) {
+                let &revision = rest.first().filter(|_| passed <= BLOCK_MAX.get())?;
+                if entry.index.mark_before(after(revision)).is_none_or(|mark| mark.revision() != revision) {
+                    passed += 1;
+                    continue;
+                }
+                (rest, passed) = (&rest[1..], 0);
+                f(entry.index.head(revision, needs_lease).map(|(create_revision, version)| Header {
+                    key: entry.key().read(&mut buffer),
+                    create_revision,
+                    mod_revision: revision.main,
+                    version,
+                    ..Header::default()
+                }));
+            }
+            Some(to - from)
+        });
     }
 
     fn select<T>(

@@ -14,7 +14,6 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut};
-use prost::encoding::{encode_varint, int64};
 
 use crate::mvcc::read::Revision;
 use crate::mvcc::row::{Header, header};
@@ -105,12 +104,6 @@ impl Stub<'_> {
 /// Encodes the `KeyValue` of a put without its value.
 pub(super) fn encode_header(header: &Header<'_>) -> Vec<u8> {
     let mut out = Vec::with_capacity(header.key.len() + 48);
-    out.put_u8(0x0a);
-    encode_varint(header.key.len() as u64, &mut out);
-    out.put_slice(header.key);
-    let fields = [(2, header.create_revision), (3, header.mod_revision), (4, header.version), (6, header.lease)];
-    for (tag, number) in fields.into_iter().filter(|(_, number)| *number != 0) {
-        int64::encode(tag, &number, &mut out);
-    }
+    header.encode(&mut out);
     out
 }
