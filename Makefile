@@ -56,7 +56,7 @@ endef
 .DEFAULT_GOAL := help
 # The targets share files, and cargo uses all cores anyway.
 .NOTPARALLEL:
-.PHONY: help run debug-programs build quick lint test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-kubernetes conformance-applications conformance-restore test-monitoring test-power fmt docs bench bench-control-plane bench-kubernetes bench-ageing bench-large bench-neighbours bench-replicas bench-sweep bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-check sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-crates test-helm check-macos proto fuzz fuzz-check audit clean
+.PHONY: help run debug-programs build quick lint test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-kubernetes conformance-applications conformance-restore test-monitoring test-power fmt docs bench bench-breadth bench-control-plane bench-kubernetes bench-ageing bench-large bench-neighbours bench-replicas bench-sweep bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-check sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-crates test-helm check-macos proto fuzz fuzz-check audit clean
 
 help:
 	@awk -F ':.*## ' '/^##@ / { printf "%s%s:\n", gap, substr($$0, 5); gap = "\n" } \
@@ -109,8 +109,6 @@ lint: ## formatting and clippy
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 	$(CARGO) clippy $(MODEL) --target-dir "$(BUILT)" --all-targets -- -D warnings
 
-# Each new member fills a segment of its log with zeros, and the tests start thousands of members.
-test test-all test-rest conformance conformance-etcd: export LOCKSTEP_SMALL_SEGMENTS ?= 1
 test-all test-rest sim-test: export LOCKSTEP_INSTRUMENTED_SIM ?= $(INSTRUMENTED_SIM)
 
 test-all: all-tests ## all tests, with fixed cases and seeds; those that lack a program of .ci/oracles are skipped
@@ -235,6 +233,10 @@ bench: programs ## compare with etcd 3.7.5 on this disk, about 40 minutes (ARGS=
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench compare $(ARGS)
 
+bench-breadth: programs ## compare every feature through every interface, about ten minutes (ARGS="--only v2")
+	$(CARGO) build --release -p lockstep-bench
+	$(BUILT)/release/lockstep-bench breadth $(ARGS)
+
 bench-control-plane: programs ## compare with TLS, 180 watches, 2 and 64 cores, about 11 minutes (ARGS="--only idle")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench control-plane $(ARGS)
@@ -267,7 +269,7 @@ bench-worst: programs ## search for the requests that hold up other clients most
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench worst $(ARGS)
 
-bench-streams: programs ## compare watches, leases, long ranges, restarts, about ten minutes (ARGS="--only grant --rounds 1")
+bench-streams: programs ## compare many watchers, and keep-alives, about four minutes (ARGS="--only keep-alive")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench streams $(ARGS)
 

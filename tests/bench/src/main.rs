@@ -18,7 +18,7 @@
 //! * `make bench-large`: 20 GB of pods on three members, with slow disks and memory limits
 //! * `tests/bench/kine` says how to compare with kine
 //! * `make bench-neighbours`: also with three members. `ARGS="--only costs"` shows what tenants and the audit log cost
-//! * `make bench-streams`: watches, leases and long ranges
+//! * `make bench-streams`: the throughput and latency of watches and keep-alives
 //! * `make bench-ops`: snapshots and defragmentation. Lockstep's can take longer than etcd's, but does not block
 //!   requests
 //! * `make bench-move`: a move from etcd under load
@@ -30,6 +30,7 @@
 
 mod archive;
 mod args;
+mod breadth;
 mod client;
 mod compare;
 mod echo;
@@ -58,6 +59,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const HELP: &str = "\
 usage: lockstep-bench load    [--endpoints HOST:PORT,...] [--leader] [options]
+       lockstep-bench breadth [--a ETCD] [--b LOCKSTEPD] [--only LIST] [--seed N]
        lockstep-bench compare [--a ETCD] [--b LOCKSTEPD] [options]
        lockstep-bench control-plane [--servers NAME=PATH,...] [--only LIST] [--cores LIST]
        lockstep-bench kubernetes [--a ETCD] [--b LOCKSTEPD] [--only LIST]
@@ -86,6 +88,13 @@ load: one run against servers that are up; prints JSON
   --warm-up S --seconds S (1, 5)   --total N: stop after N requests instead
   --seed N             for the random order of keys (1)
   --fill               write every key once before the run (reads need keys to find)
+
+breadth: the CPU time of every feature through every interface, for a store and for ten times that; prints Markdown,
+with the worst ratio first. etcdctl, etcdutl and lockstepctl are looked for beside the servers
+  --a --b --dir        as below   --v2 PATH: etcd 3.4, for the v2 API (etcd)
+  --only LIST          the rows with one of these in their name, such as `gRPC: list,v2`
+  --keys N             of the smaller store (20000)   --value-size B: (200)
+  --seed N             for the keys, their values and their order (1)   --rounds N: of each row (3)
 
 compare: starts A and B in turn on the same disk, round after round; prints Markdown, or writes it to --out
   --a PATH --b PATH    programs that take etcd's flags (etcd 3.7.5 of the oracles, target/dist/lockstepd)
@@ -178,9 +187,9 @@ exits with 1 if others waited for more than 250 ms
   --b --keys --dir     as above
   --tries N --seed N   variations of the worst requests, after the extremes of each operation (40, 1)
 
-streams: watches, keep-alives, grants, long ranges, restarts; A and B in turn, a fresh member each time; prints Markdown
+streams: many watchers, and keep-alives; A and B in turn, a fresh member each time; prints Markdown
   --a --b --a-name --b-name --rounds --seconds --dir   as above (5 rounds of 3 s)
-  --only LIST          of watch-1x10000,watch-100x1000,watch-latency,keep-alive,grant,range,restart
+  --only LIST          of watch-1x10000,watch-100x1000,watch-latency,keep-alive
 
 ops: snapshots saved and restored, restarts, defragmentation under load, space; A and B in turn; prints Markdown, then
 whether the floors are held (the exit code says so, too)
@@ -223,6 +232,7 @@ fn main() -> ExitCode {
     let args = args::Args::new(words.collect());
     let done = match command.as_str() {
         "load" => load::main(args),
+        "breadth" => breadth::main(args),
         "compare" => compare::main(args),
         "control-plane" => kubernetes::control_plane::main(args),
         "kubernetes" => kubernetes::main(args),

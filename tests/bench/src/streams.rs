@@ -1,5 +1,5 @@
-//! Benchmarks of streams and long requests: watches, keep-alives, lease grants and long ranges. Also measures
-//! restarts. The two servers take turns as in `compare`, with a fresh member each time.
+//! Benchmarks of streams: watches and keep-alives. The two servers take turns as in `compare`, with a fresh member each
+//! time.
 //!
 //! One client thread handles all streams. It counts events without decoding them, which takes so little time that
 //! the results show the speed of the server. The client waits for every expected event, so a server that loses
@@ -29,8 +29,6 @@ pub type Figures = Vec<(&'static str, f64)>;
 const EVENTS_WITHIN: Duration = Duration::from_secs(60);
 const CONNECTIONS: usize = 10;
 const STREAMS: usize = 10;
-const RANGE_KEYS: usize = 100_000;
-const RESTART_KEYS: usize = 1_000_000;
 const FILL_CLIENTS: usize = 8;
 /// The protobuf field number of `events` in a `WatchResponse`.
 const EVENTS: u64 = 11;
@@ -45,9 +43,6 @@ const SCENARIOS: &[Scenario] = &[
     Scenario { name: "watch-100x1000", run: |run| fan_out(run, 100, 10) },
     Scenario { name: "watch-latency", run: |run| latency(run) },
     Scenario { name: "keep-alive", run: |run| keep_alive(run) },
-    Scenario { name: "grant", run: |run| grant(run) },
-    Scenario { name: "range", run: |run| long_range(run) },
-    Scenario { name: "restart", run: restart },
 ];
 
 struct Run {
@@ -350,66 +345,6 @@ fn renew(endpoint: &str, seconds: Duration, cpu_seconds: impl Fn() -> f64) -> Re
     })
 }
 
-fn grant(run: &Run) -> Result<Figures, String> {
-    on_this_thread(async {
-        let (cpu, start) = (run.cluster.cpu_seconds(), Instant::now());
-        let end = start + run.seconds;
-        let mut granting = Vec::new();
-        for _ in 0..10 {
-            let calls = Calls::open(&run.endpoint).await?;
-            for _ in 0..10 {
-                let calls = calls.clone();
-                granting.push(tokio::task::spawn_local(async move {
-                    let mut count = 0usize;
-                    while Instant::now() < end {
-                        let request = LeaseGrantRequest { ttl: 600, id: 0 };
-                        calls.unary::<LeaseGrantResponse>(client::GRANT, &request).await?;
-                        count += 1;
-                    }
-                    Ok::<_, String>(count)
-                }));
-            }
-        }
-        let mut count = 0;
-        for client in granting {
-            count += client.await.map_err(|why| why.to_string())??;
-        }
-        let cpu = run.cluster.cpu_seconds() - cpu;
-        let seconds = start.elapsed().as_secs_f64();
-        Ok(vec![("grants/s", count as f64 / seconds), ("server CPU us each", cpu * 1e6 / count as f64)])
-    })
-}
-
-/// Measures ranges that return all of 100,000 keys, with values of 256 B.
-fn long_range(run: &Run) -> Result<Figures, String> {
-    on_this_thread(async {
-        let calls = Calls::open(&run.endpoint).await?;
-        fill(&calls, RANGE_KEYS, 0).await?;
-        let before = run.cluster.memory_mib().0;
-        let (cpu, start) = (run.cluster.cpu_seconds(), Instant::now());
-        let mut count = 0;
-        while start.elapsed() < run.seconds {
-            let request = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
-            let mut stream = calls.stream(client::RANGE).await?;
-            stream.send(frame(&request).freeze(), true)?;
-            let answer = stream.message().await?.ok_or("no answer to a long range")?;
-            if answer.len() < RANGE_KEYS * 256 {
-                return Err(format!("an answer of {} bytes", answer.len()));
-            }
-            count += 1;
-        }
-        let seconds = start.elapsed().as_secs_f64();
-        let cpu = run.cluster.cpu_seconds() - cpu;
-        let keys = (count * RANGE_KEYS) as f64;
-        Ok(vec![
-            ("keys/s", keys / seconds),
-            ("server CPU us a key", cpu * 1e6 / keys),
-            ("RSS MiB before", before),
-            ("RSS MiB, highest", run.cluster.memory_mib().1),
-        ])
-    })
-}
-
 /// Writes `keys` keys with values of 256 B, in transactions of 100 puts. The values differ between generations.
 pub async fn fill(calls: &Calls, keys: usize, generation: usize) -> Result<(), String> {
     let filling = (0..FILL_CLIENTS).map(|client| {
@@ -435,18 +370,4 @@ pub async fn fill(calls: &Calls, keys: usize, generation: usize) -> Result<(), S
         client.await.map_err(|why| why.to_string())??;
     }
     Ok(())
-}
-
-/// Restarts a member with 1,000,000 keys, and measures the time until a linearizable read is answered.
-fn restart(run: &mut Run) -> Result<Figures, String> {
-    on_this_thread(async { fill(&Calls::open(&run.endpoint).await?, RESTART_KEYS, 0).await })?;
-    let filled = run.cluster.memory_mib().1;
-    let took = run.cluster.restart()?;
-    let (after, highest) = run.cluster.memory_mib();
-    Ok(vec![
-        ("RSS MiB, highest, with 1,000,000 keys", filled),
-        ("restart s", took.as_secs_f64()),
-        ("RSS MiB after the restart", after),
-        ("RSS MiB, highest of the restart", highest),
-    ])
 }
