@@ -318,7 +318,7 @@ async fn identify_initial_members(
     let (dialer, local, members) =
         (peer::with_default_limit(repairs.dialer), local(boot_config), &boot_config.initial_members);
     let others = Vec::from_iter(members.iter().filter(|member| member.id != local.member_id).cloned().map(remote));
-    // Founders that asked without answering would wait for each other.
+    // New members that asked without answering would wait for each other.
     let asking = async {
         let restored = is_restored(repairs.dialer, local.cluster_id, &others);
         let (asked, is_restored) = tokio::join!(ask_peers(&dialer, local, members, foreign), restored);
