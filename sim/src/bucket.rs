@@ -1,7 +1,7 @@
 //! A bucket in memory, and the means to run a blocking job of the archiver one request at a time.
 //!
 //! A job is a plain function, and the simulation has one thread. So the job is run again from its start after each
-//! answer: a [`Transcript`] repeats the earlier answers, and ends the run at the first new request.
+//! answer: a `Transcript` repeats the earlier answers, and ends the run at the first new request.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};

@@ -13,7 +13,7 @@
 //! operations for watches, leases, locks, elections, users and the v2 API, and calls with all fields of the v3 API.
 //!
 //! Keys and values contain no blanks, and `-` stands for "no such key". Workloads write every value only once in a
-//! run, so the value that a read returns identifies the write that it saw. [`crate::requests`] translates
+//! run, so the value that a read returns identifies the write that it saw. `crate::requests` translates
 //! operations into etcd's requests.
 
 use std::collections::BTreeSet;

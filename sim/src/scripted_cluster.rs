@@ -1,7 +1,7 @@
 //! A cluster that only a script drives: every tick, delivery, fsync and crash is a command.
 //!
 //! [`ScriptedCluster::run`] executes one command and returns what happened, in etcd's notation. The scripts in
-//! `tests/core/scripts` use it; [`ScriptedCluster::HELP`] documents the commands.
+//! `tests/core/scripts` use it; `ScriptedCluster::HELP` documents the commands.
 //!
 //! After each command, the consensus stage of each affected member processes its inputs at once, without a command
 //! of its own. The other steps of a member are commands: append, fsync, apply, and the store's commit. So a script

@@ -8,8 +8,8 @@
 //! During the run, no member's comparison of its data finds a difference, and each hash from kept digests equals that
 //! of the rows.
 //!
-//! Only members with the same applied index are compared; [`super::liveness`] checks that all members have the same
-//! applied index. [`super::applied_hash`] compares hashes during the run.
+//! Only members with the same applied index are compared; `super::liveness` checks that all members have the same
+//! applied index. `super::applied_hash` compares hashes during the run.
 
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{Error, Read};

@@ -48,9 +48,9 @@
 //! a healthy majority serves within a bound   availability/           Cloudflare 2020-11-02, TiKV #19626
 //! ```
 //!
-//! Several checkers share these modules: [`expected_log`] (the entries that a member's log must contain),
+//! Several checkers share these modules: `expected_log` (the entries that a member's log must contain),
 //! [`alarms`] (the raised `NOSPACE` alarms, which decide what apply refuses), [`users`] (who may do what), [`writes`]
-//! (what an answer says about keys), [`digest`] (a fast hash of rows and entries), [`voters`] (the newest membership).
+//! (what an answer says about keys), `digest` (a fast hash of rows and entries), `voters` (the newest membership).
 //!
 //! # Adding a checker
 //!

@@ -19,7 +19,7 @@
 //! ```
 //!
 //! The history contains the rows of each revision, taken from the first view that shows this revision.
-//! [`super::applied_hash`] checks that all members have the same rows. This checker also verifies the rows
+//! `super::applied_hash` checks that all members have the same rows. This checker also verifies the rows
 //! themselves: the create revision and the version of a row must follow from the previous row of the same key.
 //!
 //! Each watcher is tracked across all its streams. The events that a watcher receives must be exactly the next

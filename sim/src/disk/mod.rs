@@ -15,7 +15,7 @@
 //!   pending changes of a directory survives, and is applied in the original order. A rename within a directory is
 //!   atomic. A rename between two directories consists of two changes.
 //! * A file that has no name in any directory after a crash is gone, even if its data was synced.
-//! * [`Loss`] selects among these outcomes ([`unsynced_loss`]). The caller of the crash makes the remaining
+//! * [`Loss`] selects among these outcomes (`unsynced_loss`). The caller of the crash makes the remaining
 //!   decisions, a few for each file; the answer 0 always means that the data is lost.
 //! * [`MemDisk::crash_after`] cuts the power between two operations, and [`MemDisk::crash_before_dir_sync`] between
 //!   a change of names and the sync of their directory. Every later call fails with "simulated crash", including
@@ -30,7 +30,7 @@
 //! * A single read, write, or write-back from the page cache may fail ([`MemDisk::fail_once`]).
 //! * Bits may be corrupted ([`MemDisk::flip_bit`]) until they are overwritten or repaired ([`MemDisk::repair`]). A
 //!   file may be unreadable ([`MemDisk::read_error`]).
-//! * A write may land at another offset or in another file ([`misdirected`]).
+//! * A write may land at another offset or in another file (`misdirected`).
 //!
 //! Two faults are not modelled: a sector that is written only in part, and a disk that loses the data of its newest
 //! sync although it has reported this sync as successful.

@@ -12,7 +12,7 @@
 //! until its disk is repaired. If a majority were damaged at the same time, an acknowledged entry could exist only
 //! on damaged disks. The simulator repairs these disks, but nobody repairs real ones, and the entry would be lost.
 //!
-//! So a majority of the voters must be healthy at any time ([`Standing::bears`]). This must hold whether or not the
+//! So a majority of the voters must be healthy at any time (`Standing::bears`). This must hold whether or not the
 //! pending membership changes are applied. It must also hold for former sets of voters, because a member that has
 //! not applied the latest changes still uses such a set. Clusters of one or two members get no damage, because
 //! their majority consists of all members.

@@ -13,7 +13,7 @@
 //! v2-wait /a waitIndex 17 recursive stream   waits for changes, beside further requests; ends the client's last wait
 //! ```
 //!
-//! Answers are compared as texts. [`event_text`], [`image_text`], [`error_text`] and [`listing`] make them from the
+//! Answers are compared as texts. [`event_text`], [`image_text`], [`error_text`] and `listing` make them from the
 //! product's answers, and [`crate::check::v2::model`] makes its own.
 //!
 //! The order of a write's parameters is `value`, `ttl`, `prevValue`, `prevIndex`, `prevExist`, and then the flags

@@ -4,7 +4,7 @@
 //! passes that remove most per run come first. They remove everything after the failure and, all at once, the
 //! exceptions: the recorded random decisions ([`crate::choices::Exception`]). Then delta debugging removes faults,
 //! operations and exceptions in small groups. The last passes remove members, and simplify times, knobs and names
-//! ([`members`], [`plainer`]).
+//! (`members`, `plainer`).
 //!
 //! Without its exceptions a scenario is a different run, and fails in the same way only by luck. Still, a few
 //! attempts without any exception, with all operations shifted by some milliseconds, are cheaper than removing

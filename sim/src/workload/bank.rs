@@ -5,7 +5,7 @@
 //! accounts in a statement, which [`crate::check::invariant_sum`] checks. The cause may be a crash inside a commit,
 //! a view that is published too early, or a log that is replayed from the wrong index after a restart.
 //!
-//! The value of an account is `<balance>#<unique>`. An account that does not exist yet has the balance [`INITIAL`].
+//! The value of an account is `<balance>#<unique>`. An account that does not exist yet has the balance `INITIAL`.
 //! Unanswered transfers make the search for a linearization expensive. After too many of them, a new bank with
 //! other keys replaces the old one.
 

@@ -3,8 +3,8 @@
 //!
 //! Every value is written only once in a run (`<client>.<count>`), so that a read identifies the write that it saw.
 //! Each workload has its own keys, with a prefix of their own. Most bugs show in a read that follows a write by
-//! another client at another member. So reads prefer the keys that changed last ([`Recent`]). Unanswered writes
-//! make the search for a linearization expensive. So a key with many of them is replaced by a new key ([`Keys`]).
+//! another client at another member. So reads prefer the keys that changed last (`Recent`). Unanswered writes
+//! make the search for a linearization expensive. So a key with many of them is replaced by a new key (`Keys`).
 //!
 //! # Adding a workload
 //!

@@ -20,7 +20,7 @@
 //! lines of a [`Scenario`]; a run from a scenario is determined by its text. What members and clients do is shown
 //! to all checkers, as a [`Seen`].
 //!
-//! In a run with the fault `operator`, the [`fleet`] takes the place of members, clients, phases and checkers.
+//! In a run with the fault `operator`, the `fleet` takes the place of members, clients, phases and checkers.
 
 mod archive;
 mod audit;

@@ -23,7 +23,7 @@
 //! * At the end, every revision must belong to a write in the history. So if the simulator itself writes a key, it
 //!   must show this write to the checkers as an operation.
 //! * After that, the search runs. The revisions of answered operations determine the order of these operations
-//!   ([`model`]).
+//!   (`model`).
 //!
 //! The budget of a search is a number of steps. When the budget is exhausted, the objection is `undecided`: the run
 //! has neither passed nor failed.
