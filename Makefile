@@ -234,6 +234,7 @@ bench: programs ## compare with etcd 3.7.5 on this disk, about 40 minutes (ARGS=
 	$(BUILT)/release/lockstep-bench compare $(ARGS)
 
 bench-breadth: programs ## compare every feature through every interface, about ten minutes (ARGS="--only v2")
+	$(CARGO) build --profile dist --example embed
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench breadth $(ARGS)
 

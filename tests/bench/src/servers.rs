@@ -242,6 +242,11 @@ impl Cluster {
         load::leader_index(&self.endpoints()).await
     }
 
+    /// The value of `--initial-cluster`.
+    pub fn peers(&self) -> String {
+        self.peers.join(",")
+    }
+
     pub fn pids(&self) -> Vec<u32> {
         self.members.iter().map(|member| member.child.id()).collect()
     }

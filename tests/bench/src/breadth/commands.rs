@@ -1,10 +1,16 @@
-//! The rows of commands: lockstepctl beside etcdctl and etcdutl. They lie beside their servers.
+//! The rows of programs: lockstepctl beside etcdctl and etcdutl, which lie beside their servers, and the library.
 
 use std::fs::{self, File};
+use std::path::Path;
 use std::process::{Command, Stdio};
+
+use lockstep_proto::etcdserverpb::PutResponse;
 
 use super::site::Site;
 use super::{Cost, Row};
+use crate::client;
+use crate::servers::Cluster;
+use crate::streams::on_this_thread;
 
 const LIST: &str = "get --prefix /r/";
 
@@ -25,6 +31,7 @@ pub const ROWS: &[Row] = &[
     ("command: defrag --data-dir", |site| {
         restore(site).and_then(|_| run(site, "etcdutl", "defrag --data-dir restored"))
     }),
+    ("library: three members, a write and a restart", embedded),
 ];
 
 fn online(site: &Site, words: &str) -> Cost {
@@ -41,12 +48,31 @@ fn restore(site: &mut Site) -> Cost {
     save(site).and_then(|_| run(site, "etcdutl", "snapshot restore saved.db --data-dir restored"))
 }
 
+/// `examples/embed.rs`, which lies below the server. etcd's library is its server, so its processes take these steps.
+fn embedded(site: &mut Site) -> Cost {
+    if !site.is_etcd {
+        return time(site, &site.program.with_file_name("examples/embed"), "");
+    }
+    let mut cluster = Cluster::start(&site.program, &[0; 3], &site.cluster.dir().join("new"), &[])?;
+    let (endpoint, put) = (cluster.endpoints().remove(0), site.input.put("greeting".into(), 0));
+    let before = children_seconds();
+    cluster.kill(2);
+    on_this_thread(client::unary::<PutResponse>(&endpoint, client::PUT, &put))?;
+    cluster.respawn(2)?;
+    cluster.wait_up()?;
+    drop(cluster);
+    Ok(children_seconds() - before)
+}
+
 /// `of_etcd` is the program that has this command in etcd.
 fn run(site: &Site, of_etcd: &str, words: &str) -> Cost {
-    let program = site.program.with_file_name(if site.is_etcd { of_etcd } else { "lockstepctl" });
+    time(site, &site.program.with_file_name(if site.is_etcd { of_etcd } else { "lockstepctl" }), words)
+}
+
+fn time(site: &Site, program: &Path, words: &str) -> Cost {
     let (failed, log) = (|why| format!("{}: {why}", program.display()), site.cluster.dir().join("command.log"));
-    let mut command = Command::new(std::path::absolute(&program).map_err(failed)?);
-    command.args(words.split(' ')).current_dir(site.cluster.dir()).stdout(Stdio::null());
+    let mut command = Command::new(std::path::absolute(program).map_err(failed)?);
+    command.args(words.split_whitespace()).current_dir(site.cluster.dir()).stdout(Stdio::null());
     let before = children_seconds();
     match command.stderr(File::create(&log).map_err(failed)?).status().map_err(failed)?.success() {
         true => Ok(children_seconds() - before),

@@ -45,6 +45,14 @@ pub const V2: &[Row] = &[
         let (path, _) = directory(site)?;
         send(site, 20, |_| bare(format!("GET {path}?recursive=true")))
     }),
+    ("v2 proxy: get", |site| {
+        let (path, _) = directory(site)?;
+        proxied(site, |nth| bare(format!("GET {path}{}", site.input.key(nth))))
+    }),
+    ("v2 proxy: put", |site| {
+        let path = site.fresh();
+        proxied(site, |nth| (format!("PUT /v2/keys{path}{nth}"), format!("value={nth}")))
+    }),
     ("v2: delete", |site| {
         let (path, _) = directory(site)?;
         each(site, |nth| bare(format!("DELETE {path}{}", site.input.key(nth))))
@@ -63,7 +71,7 @@ fn call(path: &str, body: Value) -> Ask {
     (format!("POST /v3/{path}"), body.to_string())
 }
 
-fn bare(line: String) -> Ask {
+pub fn bare(line: String) -> Ask {
     (line, String::new())
 }
 
@@ -83,17 +91,27 @@ fn each(site: &Site, ask: impl Fn(usize) -> Ask) -> Cost {
     send(site, site.input.requests(), ask)
 }
 
-/// Sends so many requests, one after the other on one connection.
 fn send(site: &Site, count: usize, ask: impl Fn(usize) -> Ask) -> Cost {
+    site.cost(async |_| exchange(&site.endpoint, count, ask).await)
+}
+
+/// What the requests of a row cost the v2 proxy.
+fn proxied(site: &Site, ask: impl Fn(usize) -> Ask) -> Cost {
+    let proxy = site.proxy("--proxy on --listen-client-urls http://LISTEN --initial-cluster PEERS --data-dir proxy")?;
+    proxy.cost(async |_| exchange(&proxy.endpoint, site.input.requests(), ask).await)
+}
+
+/// Sends so many requests, one after the other on one connection.
+pub async fn exchange(endpoint: &str, count: usize, ask: impl Fn(usize) -> Ask) -> Result<(), String> {
     let exchange = async || -> Result<(), Box<dyn std::error::Error>> {
-        let socket = TcpStream::connect(&site.endpoint).await?;
+        let socket = TcpStream::connect(endpoint).await?;
         socket.set_nodelay(true)?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await?;
         tokio::spawn(connection);
         for (line, body) in (0..count).map(&ask) {
             let (method, path) = line.split_once(' ').ok_or("a request lacks its method")?;
             let kind = if method == "POST" { "application/json" } else { "application/x-www-form-urlencoded" };
-            let request = http::Request::builder().method(method).uri(path).header("host", &site.endpoint);
+            let request = http::Request::builder().method(method).uri(path).header("host", endpoint);
             sender.ready().await?;
             let mut response = sender.send_request(request.header("content-type", kind).body(body)?).await?;
             if !response.status().is_success() {
@@ -103,5 +121,5 @@ fn send(site: &Site, count: usize, ask: impl Fn(usize) -> Ask) -> Cost {
         }
         Ok(())
     };
-    site.cost(async |_| exchange().await.map_err(|why| why.to_string()))
+    exchange().await.map_err(|why| why.to_string())
 }

@@ -11,6 +11,7 @@ use lockstep_proto::etcdserverpb::request_op::Request;
 use lockstep_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse};
 
 use super::Cost;
+use super::http::{bare, exchange};
 use crate::client::{self, Calls};
 use crate::servers::{self, Cluster, QUOTA};
 use crate::streams::on_this_thread;
@@ -134,15 +135,18 @@ impl Site {
         self.cost(async |calls| in_parallel(self.input.requests(), async |nth| request(&calls, nth).await).await)
     }
 
-    /// `words` start the proxy. `LISTEN` in them stands for its address, and `MEMBER` for the member's.
+    /// `words` start the proxy. `LISTEN` in them stands for its address, `MEMBER` for the member's, and `PEERS` for
+    /// its `--initial-cluster`.
     pub fn proxy(&self, words: &str) -> Result<Proxy, String> {
         let endpoint = format!("127.0.0.1:{}", servers::free_ports(1).map_err(|why| why.to_string())?[0]);
         let mut command = Command::new(std::path::absolute(&self.program).map_err(|why| why.to_string())?);
-        command.args(words.replace("LISTEN", &endpoint).replace("MEMBER", &self.endpoint).split(' '));
+        let words = words.replace("LISTEN", &endpoint).replace("MEMBER", &self.endpoint);
+        command.args(words.replace("PEERS", &self.cluster.peers()).split(' '));
         let child = servers::spawn(command.current_dir(self.cluster.dir()), &self.cluster.dir().join("proxy.log"))?;
         let proxy = Proxy { child, endpoint };
         let get = || on_this_thread(client::unary::<RangeResponse>(&proxy.endpoint, client::RANGE, &one("up".into())));
-        servers::retry(get).map(|_| proxy)
+        let get_v2 = || on_this_thread(exchange(&proxy.endpoint, 1, |_| bare("GET /v2/keys".to_owned())));
+        servers::retry(|| if self.input.is_v2 { get_v2() } else { get().map(drop) }).map(|()| proxy)
     }
 }
 
