@@ -321,3 +321,31 @@ fn a_start_rebuilds_the_same_index() {
     let leased = before[0].kvs.iter().filter(|kv| kv.lease != 0).map(|kv| (kv.key.clone(), kv.lease));
     assert!(open.store.take_attachments() == Vec::from_iter(leased));
 }
+
+/// The second store differs in each way: keys are new, changed, deleted and compacted away, or it has none.
+#[test]
+fn a_store_and_the_one_that_it_replaces_stay_apart() {
+    let base = [secrets(0, 3_000), Op::Commit];
+    let deletions = Vec::from_iter((0..400).map(|number| Op::Delete(3 * number)));
+    let later = [&base[..], &[secrets(2_900, 500)], &deletions, &[Op::Compact, secrets(7, 1), Op::Commit]].concat();
+    let keys = |open: &Open| open.store.view().range(b"\0", b"\0", RangeOptions::default()).expect("readable");
+    for (old, new) in [(&base[..], &later[..]), (&later, &base), (&base, &base), (&base, &[]), (&[], &base)] {
+        let (mut old, mut expected) = (Open::packed(old), Open::packed(new));
+        let before = keys(&old);
+        let mut receiver = Receiver::create(&(Arc::new(old.disk.clone()) as Arc<dyn Disk>), "next").unwrap();
+        let entries = receiver.read(&mut &expected.send(Revision::default())[..]).unwrap();
+        let mut loader = receiver.into_loader();
+        entries.iter().for_each(|(bucket, key, value)| loader.entry(*bucket, key, value).unwrap());
+        loader.finish().unwrap();
+        let (store, backend) = Store::open_after(&old.backend, "next", Options::default()).unwrap();
+        let mut new = Open { disk: old.disk.clone(), store, backend };
+        assert!(keys(&new) == keys(&expected));
+
+        for open in [&mut new, &mut expected] {
+            open.run(&[secrets(1_000, 2_500), Op::Delete(5), Op::Compact]).unwrap();
+        }
+        assert!(keys(&old) == before);
+        old.run(&[Op::Delete(10), secrets(20, 300), Op::Compact]).unwrap();
+        assert!(keys(&new) == keys(&expected));
+    }
+}

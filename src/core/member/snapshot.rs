@@ -65,13 +65,18 @@ fn write_over_store(disk: &dyn Disk, index: u64) -> io::Result<()> {
 
 /// Installs a received snapshot in a running member: calls [`put_in_place`], and opens the new store. Readers of the
 /// previous store are not affected.
-pub fn install(disk: &Arc<dyn Disk>, index: u64, options: mvcc::Options) -> Result<(Store, Backend), mvcc::OpenError> {
+pub fn install(
+    disk: &dyn Disk,
+    index: u64,
+    former: &Backend,
+    options: mvcc::Options,
+) -> Result<(Store, Backend), mvcc::OpenError> {
     let io = |source| mvcc::OpenError::Io { path: path(index), doing: "installing", source };
     if !mutation!(InstalledBeforeLog) {
-        put_in_place(&**disk, index).map_err(io)?;
+        put_in_place(disk, index).map_err(io)?;
     }
     sometimes!("received snapshot installed");
-    Store::open_lazily(disk.clone(), STORE_PATH, options)
+    Store::open_after(former, STORE_PATH, options)
 }
 
 /// Deletes the store of a received snapshot that was refused.

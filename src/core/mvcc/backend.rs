@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use redb::{
@@ -28,6 +28,7 @@ use super::blocks::{Blocks, directory};
 use super::damage;
 use super::defrag::{self, Copy, Old};
 use super::findings::{DamageSignal, Place};
+use super::index::Index;
 use super::layout::StoreFile;
 use super::lost::Lost;
 use super::overlay::{Bucket, Overlay, Seq};
@@ -187,6 +188,8 @@ pub struct Backend {
     pub(super) values: Values,
     pub(super) options: Options,
     pub(super) live: Live,
+    /// See [`Store::open_after`](super::Store::open_after).
+    pub(super) index: Weak<Index>,
     damage: Option<Damage>,
     is_damage_news: bool,
     /// The rows that compactions have deleted since the file is damaged. The file or a gap may still have them, so a
@@ -695,6 +698,7 @@ fn open_file(
             values: Values::new(file),
             options,
             live: Live::default(),
+            index: Weak::new(),
             damage: None,
             is_damage_news: false,
             compacted: BTreeSet::new(),

@@ -91,6 +91,7 @@ struct Shared {
     is_growing: AtomicBool,
     /// See [`Blocks::give_up`].
     is_given_up: AtomicBool,
+    skips_syncs: AtomicBool,
     /// The CRC-32 of each block, by the block's number.
     checksums: RwLock<Vec<AtomicU32>>,
     held: RwLock<Option<Held>>,
@@ -145,6 +146,7 @@ impl Blocks {
             poison,
             is_growing: AtomicBool::new(growth.is_some()),
             is_given_up: AtomicBool::new(false),
+            skips_syncs: AtomicBool::new(false),
             growth: Mutex::new(growth),
             checksums: RwLock::default(),
             held: RwLock::default(),
@@ -345,9 +347,15 @@ impl Blocks {
         Ok(())
     }
 
+    /// For a temporary file, which no start reads after a crash.
+    pub(super) fn skip_syncs(&self, skips: bool) {
+        self.shared.skips_syncs.store(skips, Ordering::Relaxed);
+    }
+
     pub(super) fn sync_data(&self) -> io::Result<()> {
         self.check()?;
-        if self.shared.held.read().is_some() { Ok(()) } else { self.shared.sync() }
+        let is_skipped = self.shared.held.read().is_some() || self.shared.skips_syncs.load(Ordering::Relaxed);
+        if is_skipped { Ok(()) } else { self.shared.sync() }
     }
 }
 

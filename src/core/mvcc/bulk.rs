@@ -7,7 +7,7 @@
 use std::io;
 use std::sync::Arc;
 
-use redb::{Database, Durability, WriteTransaction};
+use redb::{Database, WriteTransaction};
 
 use super::backend::{begin, write_bucket};
 use super::blocks::{Blocks, directory};
@@ -20,11 +20,13 @@ use crate::ports::disk::{Disk, Open};
 use crate::tunable::Tunable;
 
 /// The size of redb's cache while the store is loaded. Half of it takes new pages.
-const CACHE_BYTES: usize = 16 << 20;
-/// The loader commits after this many bytes, which limits its memory use, and how long others wait for the same disk.
+const CACHE_BYTES: usize = 4 << 20;
+/// The loader commits after this many bytes, which limits its memory use.
 /// The number is smaller than the cache, so that the cache still has all new pages when redb commits. redb computes
 /// their checksums only then, and has to read and write a page again if the cache has evicted it.
-const COMMIT_BYTES: Tunable = Tunable::new(4 << 20, 8 << 10);
+const COMMIT_BYTES: Tunable = Tunable::new(1 << 20, 4 << 10);
+/// One of so many commits syncs the file, which limits how long others wait for the same disk.
+const SYNCED_COMMITS: usize = 4;
 
 /// Writes a new store. Dropping a loader before [`Loader::finish`] removes the unfinished file.
 pub struct Loader {
@@ -35,6 +37,7 @@ pub struct Loader {
     db: Option<Database>,
     txn: Option<WriteTransaction>,
     uncommitted_bytes: usize,
+    commits: usize,
 }
 
 impl Loader {
@@ -56,6 +59,7 @@ impl Loader {
             db: None,
             txn: None,
             uncommitted_bytes: 0,
+            commits: 0,
         };
         loader.guarded(|loader| {
             let mut builder = Database::builder();
@@ -87,7 +91,10 @@ impl Loader {
             if loader.uncommitted_bytes >= COMMIT_BYTES.get() {
                 // This commit is durable, because redb computes checksums only in durable commits. If only the last
                 // commit were durable, that commit would have to read and write all pages again.
-                loader.commit(Durability::Immediate)?;
+                loader.commits += 1;
+                loader.blocks.skip_syncs(!loader.commits.is_multiple_of(SYNCED_COMMITS));
+                loader.commit()?;
+                loader.blocks.skip_syncs(false);
                 loader.txn = Some(loader.db.as_ref().expect("it is open").begin_write()?);
             }
             Ok(changed)
@@ -111,7 +118,7 @@ impl Loader {
     /// Like [`Loader::finish`], with another name in the same directory.
     pub(crate) fn finish_as(mut self, path: &str) -> Result<(), Error> {
         self.guarded(|loader| {
-            loader.commit(Durability::Immediate)?;
+            loader.commit()?;
             Ok(loader.db.take().expect("it is open").close()?)
         })?;
         let failed = |error: io::Error| Error::Storage(format!("finishing the store {path}: {error}"));
@@ -128,10 +135,8 @@ impl Loader {
         self.txn.as_ref().expect("a transaction is open until the store is finished")
     }
 
-    fn commit(&mut self, durability: Durability) -> Result<(), redb::Error> {
-        let mut txn = self.txn.take().expect("a transaction is open");
-        txn.set_durability(durability)?;
-        self.values.commit(txn)?;
+    fn commit(&mut self) -> Result<(), redb::Error> {
+        self.values.commit(self.txn.take().expect("a transaction is open"))?;
         self.uncommitted_bytes = 0;
         Ok(())
     }

@@ -48,7 +48,7 @@ impl Mark {
 }
 
 /// The index entry of one key. It is never empty: a key without marks is removed from the index.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct KeyIndex {
     last: Mark,
     /// If `last` is a put: the main revision of the first put of its generation, and the number of its puts, including
@@ -68,7 +68,7 @@ pub(super) enum Compacted {
 }
 
 /// The marks that are not inline, oldest first.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 struct Older(Vec<Mark>);
 
 impl KeyIndex {

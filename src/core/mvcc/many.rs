@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use super::index::CHUNK;
 use super::read::{Error, Revision};
-use super::row::{Header, damaged_row, header};
+use super::row::{Header, fields_of};
 use super::values::Stored;
 use super::view::{Base, View};
 
@@ -218,10 +218,6 @@ impl Base {
         }
         goes_on.map(drop)
     }
-}
-
-pub(crate) fn fields_of(revision: Revision, row: &[u8]) -> Result<Header<'_>, Error> {
-    header(row).ok_or_else(|| damaged_row(revision, "it is not a KeyValue"))
 }
 
 /// Whether each of the first `count` rows probably comes soon after the one before. This is not certain for the first

@@ -28,7 +28,7 @@ pub(super) struct Restored {
 }
 
 impl Restored {
-    pub(super) fn read(backend: &mut Backend, pages: Pages) -> Result<Restored, OpenError> {
+    pub(super) fn read(backend: &mut Backend, pages: Pages, former: Option<&Index>) -> Result<Restored, OpenError> {
         let path = backend.path().to_string();
         let damaged = |detail: String| OpenError::Damaged { path: path.clone(), detail };
         let reader = backend.reader().map_err(|e| damaged(e.to_string()))?;
@@ -85,15 +85,15 @@ impl Restored {
         // the newest row if it is a tombstone. And a restore with `--bump-revision` schedules a compaction at the
         // new revision, which has no row. In both cases, the store's revision is that of the compaction.
         let rev = if mutation!(RevisionOfRowsAlone) { rev } else { rev.max(finished).max(scheduled) };
-        let (index, attachments) = index(sorter);
+        let (index, attachments) = index(sorter, former);
         *index.skipped.write() = skipped;
         Ok(Restored { reader, index, attachments, live, rev, finished, scheduled, consistent_index, term })
     }
 }
 
 /// Returns the index, and the keys whose newest row has a lease.
-fn index(rows: Sorter) -> (Index, Vec<(Bytes, i64)>) {
-    let (mut index, mut leased) = (Builder::default(), Vec::<(Bytes, i64)>::new());
+fn index(rows: Sorter, former: Option<&Index>) -> (Index, Vec<(Bytes, i64)>) {
+    let (mut index, mut leased) = (Builder::after(former), Vec::<(Bytes, i64)>::new());
     rows.finish(|revision, row, row_bytes| {
         let mark = Mark::new(revision, row.value_bytes(row_bytes)).with_lease(row.lease);
         index.push(row.key, mark, row.create_revision, row.version);

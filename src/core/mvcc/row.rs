@@ -159,10 +159,13 @@ pub fn decode_row(revision: Revision, value: impl Buf) -> Result<KeyValue, Error
 
 /// Decodes all fields of a row, or of its head, except the value.
 pub(crate) fn without_value(row: &[u8], revision: Revision) -> Result<KeyValue, Error> {
-    let found = header(row).ok_or_else(|| damaged_row(revision, "it is not a KeyValue"))?;
-    let Header { key, create_revision, mod_revision, version, lease, .. } = found;
+    let Header { key, create_revision, mod_revision, version, lease, .. } = fields_of(revision, row)?;
     let key = Bytes::copy_from_slice(key);
     Ok(KeyValue { key, create_revision, mod_revision, version, lease, value: Bytes::new() })
+}
+
+pub(crate) fn fields_of(revision: Revision, row: &[u8]) -> Result<Header<'_>, Error> {
+    header(row).ok_or_else(|| damaged_row(revision, "it is not a KeyValue"))
 }
 
 pub(crate) fn damaged_row(revision: Revision, why: impl std::fmt::Display) -> Error {

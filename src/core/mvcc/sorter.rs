@@ -16,7 +16,7 @@ use super::read::Revision;
 use super::row::Header;
 use crate::tunable::Tunable;
 
-const RUN_ROWS: Tunable = Tunable::new(64 << 10, 32);
+const RUN_ROWS: Tunable = Tunable::new(32 << 10, 32);
 const RUN_KEY_BYTES: usize = 8 << 20;
 const PIECE_BYTES: Tunable = Tunable::new(64 << 10, 128);
 /// Keys are compared by this many bytes at a time.
@@ -49,6 +49,7 @@ impl Sorter {
     /// Calls `f` with all rows and their lengths, by key and then by revision.
     pub(super) fn finish(mut self, mut f: impl FnMut(Revision, Header<'_>, usize)) {
         self.end_run();
+        (self.rows, self.keys) = Default::default();
         let mut fronts = BinaryHeap::new();
         for (number, run) in self.runs.iter_mut().enumerate() {
             let mut key = Vec::new();

@@ -116,19 +116,24 @@ impl Store {
     /// Opens the store. Creates it if it is missing, and repairs it after a crash. Rebuilds the key index by
     /// reading every row once, and resumes an unfinished compaction.
     pub fn open(disk: Arc<dyn Disk>, path: &str, options: Options) -> Result<(Store, Backend), OpenError> {
-        Store::open_with(disk, path, options, Pages::CheckAll)
+        Store::open_with(disk, path, options, Pages::CheckAll, None)
     }
 
     /// Like [`Store::open`], but reads only the stubs of packed rows. A damaged one is found when it is read, or by
     /// [`View::verify`].
     pub fn open_lazily(disk: Arc<dyn Disk>, path: &str, options: Options) -> Result<(Store, Backend), OpenError> {
-        Store::open_with(disk, path, options, Pages::Check)
+        Store::open_with(disk, path, options, Pages::Check, None)
     }
 
     /// Like [`Store::open`], but does not check all pages first. For a store that this program has written, and that a
     /// server will check when it starts.
     pub fn open_written(disk: Arc<dyn Disk>, path: &str, options: Options) -> Result<(Store, Backend), OpenError> {
-        Store::open_with(disk, path, options, Pages::Trust)
+        Store::open_with(disk, path, options, Pages::Trust, None)
+    }
+
+    /// Like [`Store::open_lazily`], for a store that replaces the one of `former`. Their indexes share what is equal.
+    pub fn open_after(former: &Backend, path: &str, options: Options) -> Result<(Store, Backend), OpenError> {
+        Store::open_with(former.disk.clone(), path, options, Pages::Check, former.index.upgrade().as_deref())
     }
 
     fn open_with(
@@ -136,17 +141,20 @@ impl Store {
         path: &str,
         options: Options,
         pages: Pages,
+        former: Option<&Index>,
     ) -> Result<(Store, Backend), OpenError> {
         guard_damage(path, || {
             let mut backend = Backend::open(&disk, path, options, pages)?;
-            let restored = Restored::read(&mut backend, pages);
+            let restored = Restored::read(&mut backend, pages, former);
             if restored.is_err() {
                 // This blocks all writes to the damaged file, which must stay unchanged for inspection.
                 backend.poison();
             }
             let restored = restored?;
             backend.set_live(restored.live);
-            Ok((Store::from_restored(restored), backend))
+            let store = Store::from_restored(restored);
+            backend.index = Arc::downgrade(&store.index);
+            Ok((store, backend))
         })
     }
 

@@ -43,6 +43,7 @@ mod clearance;
 pub(crate) mod cluster_state;
 mod doubts;
 mod fairness;
+mod heap;
 pub(crate) mod leases;
 pub(crate) mod lifecycle;
 mod mending;

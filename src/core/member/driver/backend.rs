@@ -116,7 +116,7 @@ impl BackendStage {
                 Ok(()) => Done::Copied { pauses: false },
                 Err(error) => self.defragmented(Err(error), out),
             },
-            ToBackend::Install(index) => match self.snapshots.install(index) {
+            ToBackend::Install(index) => match self.snapshots.install(index, &self.backend) {
                 Ok((store, backend)) => {
                     let former = std::mem::replace(&mut self.backend, backend);
                     self.backend.succeed(former);

@@ -87,8 +87,8 @@ impl Snapshots {
         *self.kept.lock() = view;
     }
 
-    pub(super) fn install(&self, index: u64) -> Result<(Store, Backend), mvcc::OpenError> {
-        snapshot::install(&self.disk, index, self.store)
+    pub(super) fn install(&self, index: u64, former: &Backend) -> Result<(Store, Backend), mvcc::OpenError> {
+        snapshot::install(&*self.disk, index, former, self.store)
     }
 }
 

@@ -1,11 +1,12 @@
 //! A block of the key index: neighbouring keys, their marks, and what a walk can know without looking at them.
 //!
-//! A block has three allocations, and a key has one of its own only while it has former values. So a key with one
+//! A block has five allocations, and a key has one of its own only while it has former values. So a key with one
 //! revision takes 48 bytes and the part that it does not share with its neighbours, and memory returns with the blocks.
 
 use std::ops::Range;
 
 use super::keys::{Key, Keys, make_room};
+use super::shared::Shared;
 use super::{BLOCK_MAX, Size};
 use crate::mvcc::key_index::KeyIndex;
 
@@ -15,7 +16,7 @@ const LEAST_KEYS: usize = 16;
 /// The shared prefix is limited, too: a new key without it would copy it for each of the others.
 const MOST_UNPACKED_BYTES: usize = 16 << 20;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Block {
     /// The keys that exist at the newest revision.
     pub live: Size,
@@ -28,8 +29,8 @@ pub(super) struct Block {
     /// Whether a key may have more than a single put. If not, a compaction finds nothing here.
     pub has_history: bool,
     /// In the order of `keys`.
-    pub marks: Vec<KeyIndex>,
-    keys: Keys,
+    pub marks: Shared<Vec<KeyIndex>>,
+    keys: Shared<Keys>,
 }
 
 /// A key of a block with its marks.
@@ -65,9 +66,16 @@ impl Block {
     /// `changed` is the main revision of the newest mark, or a later one.
     pub(super) fn of(keys: Keys, marks: Vec<KeyIndex>, changed: i64) -> Block {
         let has_history = !marks.iter().all(KeyIndex::is_single_put);
+        let (keys, marks) = (keys.into(), marks.into());
         let mut block = Block { keys, marks, has_history, changed, live_changed: changed, ..Block::default() };
         block.live = block.entries(0..block.len()).map(Entry::size).sum();
         block
+    }
+
+    /// Takes the memory of the keys and the marks of `other`, as far as they are equal.
+    pub(super) fn share(&mut self, other: &Block) {
+        self.keys.share(&other.keys);
+        self.marks.share(&other.marks);
     }
 
     pub(super) fn len(&self) -> usize {
@@ -113,8 +121,8 @@ impl Block {
         let least = self.keys.get(at).separator(self.keys.get(at - 1));
         let [left_keys, right_keys] = [0..at, at..self.len()].map(|part| Keys::of(self.entries(part).map(Entry::key)));
         let right = Block::of(right_keys, self.marks.split_off(at), self.changed);
-        self.keys = left_keys;
-        self.marks = moved(std::mem::take(&mut self.marks));
+        self.keys = left_keys.into();
+        *self.marks = moved(std::mem::take(&mut *self.marks));
         self.live -= right.live;
         (least, Block { live_changed: self.live_changed, resized: self.resized, ..right })
     }
@@ -122,10 +130,10 @@ impl Block {
     /// Removes deleted keys. `gone` has their positions, in ascending order.
     pub(super) fn remove(&mut self, gone: &[usize]) {
         let stays = |at: &usize| gone.binary_search(at).is_err();
-        self.keys = Keys::of((0..self.len()).filter(stays).map(|at| self.keys.get(at)));
+        self.keys = Keys::of((0..self.len()).filter(stays).map(|at| self.keys.get(at))).into();
         let mut marks = Vec::with_capacity(self.len() - gone.len());
         marks.extend(self.marks.drain(..).enumerate().filter(|(at, _)| stays(at)).map(|(_, index)| index));
-        self.marks = marks;
+        self.marks = marks.into();
     }
 
     /// Moves the block into new allocations.
@@ -138,7 +146,7 @@ impl Block {
         if next.len() == 0 {
             return;
         }
-        self.keys = Keys::of(self.entries(0..self.len()).chain(next.entries(0..next.len())).map(Entry::key));
+        self.keys = Keys::of(self.entries(0..self.len()).chain(next.entries(0..next.len())).map(Entry::key)).into();
         self.marks.reserve_exact(next.len());
         self.marks.append(&mut next.marks);
         self.live += next.live;

@@ -1,6 +1,9 @@
 //! Builds the index of a store that is opened, from its rows in the order of their keys.
+//!
+//! A member that installs a snapshot serves from its former index meanwhile. So the new index gets the same bounds of
+//! blocks, and shares the keys and the marks that are equal. The member then needs no memory for two indexes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::RwLock;
 
@@ -23,17 +26,22 @@ pub(in crate::mvcc) struct Builder {
     starts: Vec<usize>,
     marks: Vec<KeyIndex>,
     changed: i64,
+    /// The blocks of the former index with their lower bounds, from that of the open block on.
+    former: VecDeque<(Box<[u8]>, Block)>,
 }
 
 impl Builder {
+    pub(in crate::mvcc) fn after(former: Option<&Index>) -> Builder {
+        let former = former.map(|index| index.inner.read().blocks.clone());
+        Builder { former: former.into_iter().flatten().collect(), ..Builder::default() }
+    }
+
     /// Adds the mark of a stored row. Rows must arrive by key, and then by revision.
     pub(in crate::mvcc) fn push(&mut self, key: &[u8], mark: Mark, created: i64, version: i64) {
         match self.starts.last().zip(self.marks.last_mut()) {
             Some((start, last)) if self.keys[*start..] == *key => last.restore(mark, created, version),
             _ => {
-                if self.marks.len() == BLOCK_MAX.get() * BUILT_PERCENT / 100 || self.keys.len() >= BUILT_KEY_BYTES {
-                    self.close();
-                }
+                self.make_room(key);
                 self.starts.push(self.keys.len());
                 self.keys.extend_from_slice(key);
                 self.marks.push(KeyIndex::new(mark, created, version));
@@ -53,6 +61,17 @@ impl Builder {
         Index { inner, pages: Default::default(), skipped: Default::default(), digests: Default::default() }
     }
 
+    /// Closes the open block if it is full, or if `key` belongs to a later block of the former index.
+    fn make_room(&mut self, key: &[u8]) {
+        let passed = self.former.iter().skip(1).take_while(|(least, _)| **least <= *key).count();
+        let former_keys = self.former.front().map_or(0, |(_, block)| block.len());
+        let is_full = self.marks.len() >= former_keys.max(BLOCK_MAX.get() * BUILT_PERCENT / 100);
+        if is_full || self.keys.len() >= BUILT_KEY_BYTES || passed > 0 && !self.marks.is_empty() {
+            self.close();
+        }
+        self.former.drain(..passed);
+    }
+
     fn close(&mut self) {
         let count = self.marks.len();
         self.starts.push(self.keys.len());
@@ -63,7 +82,11 @@ impl Builder {
         };
         let mut marks = Vec::with_capacity(count);
         marks.append(&mut self.marks);
-        self.blocks.insert(least, Block::of(Keys::of((0..count).map(key)), marks, std::mem::take(&mut self.changed)));
+        let mut block = Block::of(Keys::of((0..count).map(key)), marks, std::mem::take(&mut self.changed));
+        if let Some((_, former)) = self.former.front() {
+            block.share(former);
+        }
+        self.blocks.insert(least, block);
         self.keys.clear();
         self.starts.clear();
     }

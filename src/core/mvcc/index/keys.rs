@@ -7,7 +7,7 @@
 
 use std::cmp::Ordering;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Keys {
     bytes: Vec<u8>,
     slots: Vec<Slot>,
@@ -25,6 +25,14 @@ struct Slot {
 /// A key in two parts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Key<'a>(&'a [u8], &'a [u8]);
+
+/// The shared prefix may be shorter in one of two equal lists.
+impl PartialEq for Keys {
+    fn eq(&self, other: &Keys) -> bool {
+        let is_equal = |at| self.get(at).bytes().eq(other.get(at).bytes());
+        self.slots.len() == other.slots.len() && (0..self.slots.len()).all(is_equal)
+    }
+}
 
 impl Keys {
     /// The keys must ascend.

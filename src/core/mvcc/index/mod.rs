@@ -19,6 +19,7 @@ mod changes;
 mod extent;
 mod keys;
 mod prune;
+mod shared;
 mod sizes;
 mod sweep;
 

@@ -1,7 +1,8 @@
 //! Compresses each row alone, so that a read needs no other row. What rows have in common is in a dictionary.
 //!
 //! Dictionaries are trained on samples of what is written: soon after a start, then at growing intervals. A new one is
-//! used only if it is clearly better on samples that it has not seen, so a steady load needs few.
+//! used only if it is clearly better on samples that it has not seen, so a steady load needs few. The first one need
+//! only not be worse than none: rows without a dictionary bring their own tables, and take a fifth longer to read.
 
 use zstd::zstd_safe::{CCtx, CDict, compress_bound};
 
@@ -105,7 +106,8 @@ impl Compressor {
         let mut size = |with| -> usize {
             samples.iter().step_by(JUDGING).map(|row| compress(&mut self.context, with, row, &mut buffer)).sum()
         };
-        let is_better = 10 * size(Some(&new)) < 9 * size(self.dictionary.as_ref().map(|(_, old)| old));
+        let (new_bytes, old_bytes) = (size(Some(&new)), size(self.dictionary.as_ref().map(|(_, old)| old)));
+        let is_better = if self.dictionary.is_some() { 10 * new_bytes < 9 * old_bytes } else { new_bytes < old_bytes };
         if is_better { Some((dictionaries.add(&bytes)?, new)) } else { None }
     }
 }

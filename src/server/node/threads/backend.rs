@@ -119,6 +119,9 @@ impl BackendThread {
             Done::Copied { pauses: false } | Done::Installed | Done::Stopped => {}
         }
         self.out.drain(..).for_each(|output| self.wires.deliver(output));
+        if matches!(done, Done::Defragmented { .. } | Done::Installed) {
+            crate::node::heap::release();
+        }
         done != Done::Stopped
     }
 }
