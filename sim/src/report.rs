@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::figures::{Details, Figures};
 use crate::knobs::Knobs;
+use crate::limits::Met;
 use crate::scenario::Scenario;
 use crate::timeline::Timeline;
 
@@ -53,28 +54,29 @@ pub struct Report {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
+    /// No rule was broken.
     Ok,
+    /// Rules were broken, but only as the fault model allows.
+    Limit(Met),
     /// The failure's signature consists of `checker` and `place`.
-    Fail {
-        checker: &'static str,
-        place: &'static str,
-        story: String,
-    },
+    Fail { checker: &'static str, place: &'static str, story: String },
     /// The checker exhausted its budget before it reached a result.
-    Unknown {
-        checker: &'static str,
-        story: String,
-    },
+    Unknown { checker: &'static str, story: String },
 }
 
 impl Verdict {
-    /// `ok`, `fail` or `unknown`.
+    /// `ok`, `limit`, `fail` or `unknown`.
     pub fn word(&self) -> &'static str {
         match self {
             Verdict::Ok => "ok",
+            Verdict::Limit(_) => "limit",
             Verdict::Fail { .. } => "fail",
             Verdict::Unknown { .. } => "unknown",
         }
+    }
+
+    pub fn has_passed(&self) -> bool {
+        matches!(self, Verdict::Ok | Verdict::Limit(_))
     }
 
     /// Identifies a failure: `linearizability: stale read`. Failures with equal signatures are considered the same.

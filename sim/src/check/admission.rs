@@ -2,9 +2,9 @@
 //!
 //! * **`--strict-reconfig-check`** refuses a change if and only if the started or the connected voters would be no
 //!   majority afterwards, or a learner lacks more than a tenth of the log.
-//! * **A wiped member** hears no raft message, however often it is started. The exception is that of the fault model:
-//!   the first message is from a peer that has answered this process, and does not know of its first start. An election
-//!   alone opens no guard.
+//! * **A wiped member** hears no raft message, however often it is started. It is *taken for new* if the first message
+//!   is from a peer that has answered this process, and does not know of its first start. An election alone opens no
+//!   guard.
 //!
 //! Members of one history must accept each other.
 
@@ -16,6 +16,7 @@ use lockstep_proto::raftpb::MessageType::{MsgApp, MsgAppResp, MsgHeartbeat, MsgH
 
 use super::{Checker, Objection, Seen, object};
 use crate::facts::{ChangeCheck, Fact};
+use crate::limits::Circumstance;
 
 /// A peer counts as healthy when it has been connected for so long.
 const HEALTHY_MS: u64 = 5_000;
@@ -23,6 +24,7 @@ const HEALTHY_MS: u64 = 5_000;
 #[derive(Default)]
 pub(super) struct Admission {
     taken_for_new: BTreeSet<u64>,
+    circumstance: Option<Circumstance>,
 }
 
 impl Checker for Admission {
@@ -35,9 +37,10 @@ impl Checker for Admission {
         let replication = [MsgApp, MsgAppResp, MsgHeartbeat, MsgHeartbeatResp, MsgSnap];
         match fact {
             Fact::WipedIsUnknown => drop(self.taken_for_new.insert(*member)),
-            Fact::WipedHears { from } if !self.taken_for_new.contains(member) => {
+            Fact::WipedHears { from } => {
+                self.circumstance = self.taken_for_new.contains(member).then_some(Circumstance::TakenForNew);
                 let story = format!("member {member} has lost its data, and accepts a message of member {from}");
-                return object("wiped member takes part", story);
+                return object("a member takes part twice", story);
             }
             Fact::GuardOpens(types) if !types.iter().any(|it| replication.contains(it)) => {
                 return object("guard opens too early", format!("member {member} has only heard {types:?}"));
@@ -57,6 +60,10 @@ impl Checker for Admission {
             _ => {}
         }
         Ok(())
+    }
+
+    fn circumstances(&self) -> &[Circumstance] {
+        self.circumstance.as_slice()
     }
 }
 

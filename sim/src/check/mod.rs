@@ -2,9 +2,9 @@
 //!
 //! The world, which is the simulated cluster with its clients and faults, shows every event ([`Seen`]) to all
 //! checkers, in the order in which the events happen. The first objection of any checker ends the run, unless it
-//! only says that the checker is undecided ([`Objection::undecided`]). The checker's name and the objection's
-//! `place` are the signature of the failure. Failures with the same signature are grouped, and a shrunk scenario
-//! must fail with the same signature as the original.
+//! only says that the checker is undecided ([`Objection::undecided`]), or a [limit](crate::limits) excuses it. The
+//! checker's name and the objection's `place` are the signature of the failure. Failures with the same signature are
+//! grouped, and a shrunk scenario must fail with the same signature as the original.
 //!
 //! ```text
 //! rule                                       file                    source or example
@@ -89,6 +89,7 @@ use crate::facts::Fact;
 use crate::health::Health;
 use crate::history::{Operation, Outcome, Turn};
 use crate::knobs::Knobs;
+use crate::limits::Circumstance;
 use crate::ops::{LockOp, WatchSpec};
 use crate::restored::Former;
 
@@ -325,6 +326,11 @@ pub trait Checker {
     fn name(&self) -> &'static str;
 
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection>;
+
+    /// The circumstances of the last objection. The table in [`crate::limits`] decides whether they excuse it.
+    fn circumstances(&self) -> &[Circumstance] {
+        &[]
+    }
 }
 
 /// What a checker found wrong.

@@ -188,7 +188,7 @@ function buildNamed() {
     button.addEventListener("click", () => showOperation(o));
     $("named").append(button);
   }
-  $("failure").hidden = run.verdict.word === "ok";
+  $("failure").hidden = hasPassed;
 }
 function showOperation(o) {
   const margin = Math.max(o.end - o.at, run.delay * 8);
@@ -317,5 +317,5 @@ buildLegend();
 buildNamed();
 listen();
 resize();
-if (run.verdict.word === "ok") look(0, total);
+if (hasPassed) look(0, total);
 else jump();

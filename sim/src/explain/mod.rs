@@ -56,6 +56,7 @@ pub fn html(scenario_name: &str, report: &Report) -> String {
     let word = report.verdict.word();
     let verdict = match &report.verdict {
         Verdict::Ok => "ok".to_owned(),
+        Verdict::Limit(met) => format!("limit: {}", met.names()),
         Verdict::Fail { checker, place, .. } => format!("fail: {checker}: {place}"),
         Verdict::Unknown { checker, .. } => format!("unknown: {checker}"),
     };
@@ -126,7 +127,7 @@ pub fn html(scenario_name: &str, report: &Report) -> String {
 pub fn focus(report: &Report) -> (u64, u64) {
     let Some(timeline) = &report.timeline else { return (0, 0) };
     // A command may report a fault long after it.
-    if matches!(report.verdict, Verdict::Ok | Verdict::Fail { checker: "command", .. }) {
+    if matches!(report.verdict, Verdict::Ok | Verdict::Limit(_) | Verdict::Fail { checker: "command", .. }) {
         return (0, timeline.end_us);
     }
     if matches!(report.verdict, Verdict::Fail { checker: director::CHECKER, .. }) {
@@ -199,6 +200,7 @@ fn facts(report: &Report) -> String {
 fn banner(report: &Report) -> String {
     let (class, signature, story) = match &report.verdict {
         Verdict::Ok => return String::new(),
+        Verdict::Limit(met) => ("story unknown", "at a limit of the fault model".to_owned(), &met.to_string()),
         Verdict::Fail { checker, place, story } => ("story", format!("{checker}: {place}"), story),
         Verdict::Unknown { checker, story } => ("story unknown", format!("{checker} could not decide"), story),
     };

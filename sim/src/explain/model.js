@@ -14,6 +14,7 @@
 const $ = (id) => document.getElementById(id);
 const run = JSON.parse($("run").textContent);
 const named = new Map(run.verdict.named);
+const hasPassed = ["ok", "limit"].includes(run.verdict.word);
 
 /** Messages in the order in which they were sent: six numbers each, times and lines as differences. */
 const messages = [];

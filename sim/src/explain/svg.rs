@@ -63,6 +63,7 @@ pub fn svg(report: &Report, from_us: u64, to_us: u64) -> String {
 
     let title = match &report.verdict {
         Verdict::Ok => "ok".to_owned(),
+        Verdict::Limit(met) => format!("limit: {}", met.names()),
         Verdict::Fail { checker, place, .. } => format!("{checker}: {place}"),
         Verdict::Unknown { checker, .. } => format!("{checker}: unknown"),
     };
@@ -91,6 +92,7 @@ pub fn svg(report: &Report, from_us: u64, to_us: u64) -> String {
     let note = drawing.out;
     let story = match &report.verdict {
         Verdict::Fail { story, .. } | Verdict::Unknown { story, .. } => escape(&clip(story, 600)),
+        Verdict::Limit(met) => escape(&clip(&met.to_string(), 600)),
         Verdict::Ok => String::new(),
     };
     let (title, frame) = (escape(&title), WIDTH - 1.0);

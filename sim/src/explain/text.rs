@@ -246,6 +246,10 @@ fn ending(report: &Report, timeline: &Timeline) -> String {
     let (s, us) = (at / 1_000_000, at % 1_000_000);
     match &report.verdict {
         Verdict::Ok => push(&mut out, format_args!("{s:>5}.{us:06}  ok\n")),
+        Verdict::Limit(met) => {
+            push_line(&mut out, &format!("{s:>5}.{us:06}  LIMIT of the fault model"));
+            wrap(&mut out, &met.to_string());
+        }
         Verdict::Fail { checker, place, story } => {
             push_line(&mut out, &format!("{s:>5}.{us:06}  FAIL {checker}: {place}"));
             wrap(&mut out, story);

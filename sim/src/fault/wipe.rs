@@ -11,8 +11,7 @@
 //! `auto_rejoin`, the member has itself replaced instead.
 //!
 //! The fault budget counts the member as lost. It also refuses the fault until the stores of the member's peers record
-//! that it has started: before that, no member can tell it from a new one. Without `auto_rejoin`, it refuses to leave a
-//! majority of the initial members empty, because these would start a new cluster.
+//! that it has started: before that, no member can tell it from a new one.
 
 use super::built_in::BuiltIn;
 use super::links::{self, exists};

@@ -210,7 +210,7 @@ impl Row {
     /// The result as a JSON object, for other programs. No key is ever removed.
     fn json(&self, repro: &str) -> Value {
         let checker = match &self.verdict {
-            Verdict::Ok => None,
+            Verdict::Ok | Verdict::Limit(_) => None,
             Verdict::Fail { checker, .. } | Verdict::Unknown { checker, .. } => Some(*checker),
         };
         let object = json!({
@@ -224,6 +224,11 @@ impl Row {
         });
         let mut object = figures::add_json(object, &self.figures);
         object["snapshots"] = json!(self.snapshots);
+        let met = if let Verdict::Limit(met) = &self.verdict { Some(&met.0) } else { None };
+        let limits = met.into_iter().flatten();
+        object["limits"] = limits
+            .map(|(name, it)| json!({"name": name, "lost_writes": it.lost_writes.len(), "rules": it.rules}))
+            .collect();
         object["notes"] = json!(self.notes);
         object["marks"] = json!(self.marks);
         object
@@ -272,6 +277,9 @@ impl Row {
     pub(super) fn print_verdict(&self, out: &mut dyn Write) -> io::Result<()> {
         match &self.verdict {
             Verdict::Ok => writeln!(out, "verdict     ok"),
+            Verdict::Limit(met) => {
+                writeln!(out, "verdict     limit: {}", met.to_string().replace('\n', "\n            "))
+            }
             Verdict::Unknown { checker, story } => writeln!(out, "verdict     unknown: {checker}: {story}"),
             Verdict::Fail { checker, place, story } => {
                 let shown = if *checker == crate::director::CHECKER { 0 } else { TAIL_LINES };

@@ -93,7 +93,7 @@ fn run_file(console: &mut Console, args: &Args) -> Outcome {
         row.print(console.out, &repro)?;
         compare(console.out, &args.scenario.file, &scenario, &row)?;
     }
-    Ok(row.verdict == Verdict::Ok)
+    Ok(row.verdict.has_passed())
 }
 
 fn run_seeds(console: &mut Console, args: &Args, scenario: &Scenario, seeds: Seeds) -> Outcome {

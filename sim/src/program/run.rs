@@ -51,5 +51,5 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
         false => args.format.row(console.out, None, &row, &repro)?,
         true => row.print(console.out, &repro)?,
     }
-    Ok(row.verdict == Verdict::Ok)
+    Ok(row.verdict.has_passed())
 }

@@ -7,6 +7,7 @@ use super::options::Seeds;
 use super::output::{Row, Source};
 use super::pool::each_in_order;
 use super::progress_bar::Progress;
+use super::tally::Limits;
 use super::{CommandError, Console};
 use crate::figures::{Figures, percentile};
 use crate::report::Verdict;
@@ -21,6 +22,7 @@ pub(super) struct Series {
     pub worst: (u64, u64),
     /// The first note of any run.
     pub note: Option<String>,
+    limits: Limits,
 }
 
 impl Series {
@@ -76,14 +78,16 @@ impl Series {
         for member in members.filter(|member| self.runs.iter().all(|run| run.members.contains_key(member))) {
             row(&format!("  at member {member}"), 10.0, 1, &|run| run.members[member].answered_permille())?;
         }
+        self.limits.print(out)?;
         writeln!(out, "seeds       {}: {} did not pass", self.runs.len(), self.failed())
     }
 
     fn add(&mut self, seed: u64, row: Row) {
-        if row.verdict != Verdict::Ok {
+        if !row.verdict.has_passed() {
             let signature = row.verdict.signature().unwrap_or_else(|| row.verdict.word().to_owned());
             self.failures.entry(signature).or_insert((seed, 0)).1 += 1;
         }
+        self.limits.add(seed, &row.verdict);
         self.note = self.note.take().or(row.notes.first().map(|note| format!("seed {seed}: {note}")));
         self.worst = self.worst.max((row.figures.all.longest_gap_us(), seed));
         self.runs.push(row.figures);

@@ -25,7 +25,7 @@ pub(crate) struct Args {
     /// After the seeds, run so many variations of the runs that have reached the rarest pairs of marks
     #[arg(long, value_name = "COUNT", default_value = "0")]
     vary: u64,
-    /// Fail if no run reaches a mark for which no reason is listed
+    /// Fail if no run reaches some limit, or a mark for which no reason is listed
     #[arg(long, conflicts_with_all = ["json", "csv"])]
     all_marks: bool,
     #[command(flatten)]
@@ -77,7 +77,7 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
         )?;
     }
     tally.print(console.out, begun.elapsed())?;
-    let missed = if args.all_marks { tally.unexcused_marks() } else { Vec::new() };
+    let missed = if args.all_marks { [tally.unexcused_marks(), tally.limits.unmet()].concat() } else { Vec::new() };
     missed.iter().try_for_each(|mark| writeln!(console.out, "missing     {mark}"))?;
     Ok(tally.has_passed() && missed.is_empty())
 }
@@ -120,7 +120,7 @@ impl Swarm<'_, '_> {
             if let Update::Done(number, (row, run)) = update {
                 let repro = run.of(&args.world).repro(run.seed);
                 tally.add(run.seed, &row, &repro);
-                if row.verdict == Verdict::Ok {
+                if row.verdict.has_passed() {
                     corpus.add(&run, &row.pairs);
                 } else {
                     progress.clear();
@@ -153,7 +153,7 @@ fn report_failure(console: &mut Console, args: &Args, run: &Variation, row: &Row
         match &row.verdict {
             Verdict::Fail { checker, place, .. } => writeln!(console.out, "seed {seed} fails: {checker}: {place}")?,
             Verdict::Unknown { checker, .. } => writeln!(console.out, "seed {seed} is unknown: {checker}")?,
-            Verdict::Ok => {}
+            Verdict::Ok | Verdict::Limit(_) => {}
         }
         console.out.flush()?;
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use crate::fault;
 use crate::report::Verdict;
+use crate::{fault, limits};
 
 use super::output::Row;
 
@@ -15,7 +15,9 @@ const RUNS_AN_UNKNOWN: u64 = 100;
 #[derive(Default)]
 pub(crate) struct Tally {
     pub runs: u64,
+    /// Including those that have met a limit.
     pub passed: u64,
+    pub limits: Limits,
     pub failed: u64,
     pub unknown: u64,
     pub simulated_us: u64,
@@ -37,10 +39,35 @@ pub(crate) struct Hits {
     pub seeds: u64,
 }
 
+/// For each limit of the fault model, the seeds that have met it, and how many writes each has lost.
+#[derive(Default)]
+pub(crate) struct Limits(BTreeMap<&'static str, Vec<(u64, usize)>>);
+
 struct Group {
     failures: u64,
     /// The failure with the fewest events in this group: its number of events, its seed, and its command.
     cheapest: (u64, u64, String),
+}
+
+impl Limits {
+    pub(super) fn add(&mut self, seed: u64, verdict: &Verdict) {
+        let Verdict::Limit(met) = verdict else { return };
+        for (name, damage) in &met.0 {
+            self.0.entry(name).or_default().push((seed, damage.lost_writes.len()));
+        }
+    }
+
+    pub(super) fn unmet(&self) -> Vec<&'static str> {
+        limits::names().filter(|name| !self.0.contains_key(name)).collect()
+    }
+
+    pub(super) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.0.iter().try_for_each(|(name, runs)| {
+            let (seeds, losing) = (runs.len(), runs.iter().filter(|(_, lost)| *lost > 0).count());
+            let (first, _) = runs.iter().min().expect("a run has added it");
+            writeln!(out, "limit       {name}: {seeds} seeds, {losing} with lost writes; the first is seed {first}")
+        })
+    }
 }
 
 impl Tally {
@@ -59,8 +86,9 @@ impl Tally {
             of_mark.hits += hits;
             of_mark.seeds += 1;
         }
+        self.limits.add(seed, &row.verdict);
         match &row.verdict {
-            Verdict::Ok => self.passed += 1,
+            Verdict::Ok | Verdict::Limit(_) => self.passed += 1,
             Verdict::Unknown { .. } => self.unknown += 1,
             Verdict::Fail { .. } => {
                 self.failed += 1;
@@ -97,6 +125,7 @@ impl Tally {
         if self.too_many_unknown() {
             writeln!(out, "            more than 1 % unknown is too many: this range does not count as passed")?;
         }
+        self.limits.print(out)?;
         writeln!(out, "operations  {} acknowledged in the median run", self.median_acknowledged())?;
         let simulated_s = self.simulated_us as f64 / 1e6;
         writeln!(

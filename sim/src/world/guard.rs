@@ -123,6 +123,9 @@ impl Guards {
     pub(super) fn guard_step(&mut self, site: &mut Site, id: u64, step: Step) -> Result<(), Stop> {
         match step {
             Step::Publish if site.keepers_rest() => {}
+            Step::Publish if is_called_removed(site, id) => {
+                return Err(Stop("stops: a peer calls it removed".to_owned()));
+            }
             Step::Publish => self.publish(site, id),
             Step::Answer(peer) => {
                 let answer = answer_of(site, peer.id, id);
@@ -219,6 +222,13 @@ fn deliver(site: &mut Site, id: u64, message: Box<Message>) {
         site.tell(id, Fact::WipedHears { from: message.from() });
     }
     site.machine(id).member.input(RaftInput::Message(message));
+}
+
+/// A wiped member never applies its removal. It learns of that when it dials a peer.
+fn is_called_removed(site: &Site, id: u64) -> bool {
+    let knows = |peer: &u64| site.machines[peer].member.membership().is_some_and(|members| members.is_removed(id));
+    site.was_wiped(id)
+        && site.ids().iter().any(|peer| site.is_in_flags(*peer, id) && knows(peer) && site.can_ask(id, *peer))
 }
 
 fn vouches(id: u64, answer: &Answer) -> bool {

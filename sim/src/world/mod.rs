@@ -89,6 +89,7 @@ use crate::director::{self, Director};
 use crate::facts::Fact;
 use crate::fault::{self, wipe};
 use crate::knobs::Knobs;
+use crate::limits::Met;
 pub use crate::machine::Machine;
 use crate::network::Network;
 use crate::profiler;
@@ -240,6 +241,7 @@ impl World {
             monitor: Monitor::default(),
             checkers,
             verdict: None,
+            limits: Met::default(),
             counted: Counted::default(),
             director: Director::new(&knobs, options.keep_timeline),
             trace: Trace::default(),
@@ -339,7 +341,9 @@ impl World {
         }));
         self.site.counted.notes.extend(self.site.director.notes());
         Mutation::set(None);
-        let verdict = self.site.verdict.take().unwrap_or(Verdict::Ok);
+        let met = std::mem::take(&mut self.site.limits);
+        let verdict =
+            self.site.verdict.take().unwrap_or(if met.0.is_empty() { Verdict::Ok } else { Verdict::Limit(met) });
         if let Some(signature) = verdict.signature() {
             self.expect = Expect::Fail(signature);
         }
@@ -483,7 +487,7 @@ impl World {
 
     fn check_the_end(&mut self) -> Result<(), Failure> {
         if let Some(fleet) = &mut self.fleet {
-            return fleet.check_the_end();
+            return fleet.check_the_end(&mut self.site);
         }
         self.site.show(&Seen::Within { member: 0, fact: &Fact::RestIsOver })?;
         let members = self.site.members();

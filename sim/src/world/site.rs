@@ -18,6 +18,7 @@ use crate::choices::{Choices, Point, Stage};
 use crate::director::Director;
 use crate::facts::Fact;
 use crate::knobs::Knobs;
+use crate::limits::Met;
 use crate::machine::{Machine, Place};
 use crate::member::Event;
 use crate::network::Network;
@@ -47,6 +48,7 @@ pub(super) struct Site {
     pub monitor: Monitor,
     pub checkers: Vec<Box<dyn Checker>>,
     pub verdict: Option<Verdict>,
+    pub limits: Met,
     pub counted: Counted,
     pub director: Director,
     pub trace: Trace,
@@ -137,10 +139,11 @@ impl Site {
         let _inside = profiler::inside(Part::Checkers);
         for checker in &mut self.checkers {
             let Err(Objection { place, story, undecided }) = checker.see(self.now_us, seen) else { continue };
-            if !undecided {
+            if undecided {
+                self.verdict.get_or_insert(Verdict::Unknown { checker: checker.name(), story });
+            } else if !self.limits.excuses(place, checker.circumstances(), &[]) {
                 return Err(Failure { checker: checker.name(), place, story });
             }
-            self.verdict.get_or_insert(Verdict::Unknown { checker: checker.name(), story });
         }
         Ok(())
     }

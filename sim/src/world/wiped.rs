@@ -141,12 +141,6 @@ impl World {
 /// would ask may not know that it has started. With `--auto-rejoin`, one peer that knows is enough.
 pub(super) fn admit_wipe(site: &Site, fault: &dyn Fault) -> Result<(), String> {
     let Some(id) = fault.loses().filter(|_| fault.kind() == wipe::KIND.name) else { return Ok(()) };
-    // The cluster may have grown, or removed the other empty members. Their flags still name only the initial ones.
-    let is_empty = |other: &u64| *other == id || site.machines[other].place == Place::Wiped;
-    let empty = (1..=site.knobs.members).filter(is_empty).count() as u64;
-    if site.knobs.auto_rejoin == 0 && 2 * empty > site.knobs.members {
-        return Err("a majority of the initial members would be empty".to_owned());
-    }
     let published = site.wiped.published.get(&id).copied().unwrap_or(u64::MAX);
     let is_asked = |peer: &u64| *peer != id && site.takes_part(*peer) && site.is_in_flags(*peer, id);
     let (knowing, stale): (Vec<u64>, Vec<u64>) =

@@ -7,8 +7,9 @@
 //! a member is sent a snapshot       the transfer, and the pause before the next attempt
 //! a link has failed or returned     6 or 8 ticks; an election timeout more if a detour must be replaced
 //! a member campaigns                the bound of recovery begins anew, for a few elections
-//! a limit of Raft applies           until the leader's next step
 //! ```
+//!
+//! A limit of Raft is no exemption. It restarts the bound whose violation is a failure, and leaves a second one running.
 
 use std::collections::BTreeMap;
 
@@ -64,6 +65,8 @@ pub(super) struct Owed {
     pub recovers_since_us: u64,
     /// The same, but stalls and elections do not count.
     pub undisturbed_since_us: u64,
+    /// The same as `recovers_since_us`, but limits of Raft do not count. `None` while it would owe nothing without them.
+    pub obliged_since_us: Option<u64>,
     pub snapshot_until_us: u64,
     snapshots: u32,
     exempt_until_us: u64,
@@ -153,8 +156,11 @@ impl Duties {
                 owed.target = committed;
             }
             if duty.min(owed.duty) == Duty::None {
-                owed.restart(now_us, true);
+                owed.excuse(now_us);
             }
+            let is_out_of_reach = is_free && leader.is_some_and(|leader| !cluster.reaches(leader.id, id));
+            owed.obliged_since_us =
+                (duty > Duty::None || is_out_of_reach).then(|| owed.obliged_since_us.unwrap_or(now_us));
             if duty.min(owed.duty) < Duty::Serve || before.is_none() {
                 owed.serves_since_us = now_us;
             }
@@ -181,7 +187,7 @@ impl Duties {
         }
         if status.role == Role::Leader && self.working.is_none() {
             let is_excused = |id| cluster.is_at_limit(status, status.commit > before.commit, id);
-            self.members.iter_mut().filter(|(id, _)| is_excused(**id)).for_each(|(_, owed)| owed.restart(now_us, true));
+            self.members.iter_mut().filter(|(id, _)| is_excused(**id)).for_each(|(_, owed)| owed.excuse(now_us));
         }
     }
 
@@ -226,8 +232,12 @@ impl Owed {
         now_us <= self.exempt_until_us.max(self.snapshot_until_us)
     }
 
+    fn excuse(&mut self, now_us: u64) {
+        (self.recovers_since_us, self.undisturbed_since_us) = (now_us, now_us);
+    }
+
     fn restart(&mut self, now_us: u64, is_disturbed: bool) {
-        self.recovers_since_us = now_us;
+        (self.recovers_since_us, self.obliged_since_us) = (now_us, self.obliged_since_us.and(Some(now_us)));
         if is_disturbed {
             self.undisturbed_since_us = now_us;
         }

@@ -50,7 +50,8 @@
 //! * **A fault or an election, without a working leader.** This covers the 4 E, which begin anew, and ends after eight
 //!   elections in a row.
 //! * **A message is late, and nobody leads.** This covers that election, and ends when the message arrives.
-//! * **A limit of Raft.** This covers the members that it names, and ends with that state.
+//!
+//! If clients wait longer under a limit of Raft, the verdict is `limit`.
 //!
 //! Without `pre_vote` or `check_quorum`, elections need no cause, and have a bound only while all links work.
 
@@ -72,6 +73,7 @@ use self::requests::Requests;
 use super::{Checker, Objection, Seen};
 use crate::facts::Fact;
 use crate::knobs::Knobs;
+use crate::limits::Circumstance;
 
 /// The number of messages, each with an fsync, that a request or an election may need one after the other.
 const HOPS: u64 = 8;
@@ -90,6 +92,7 @@ pub struct Availability {
     judged_us: u64,
     /// From this time on, the world brings the cluster to rest, and no lease expires.
     rest_us: u64,
+    circumstance: Option<Circumstance>,
 }
 
 #[derive(Debug)]
@@ -167,6 +170,7 @@ impl Availability {
             leases: Leases::default(),
             queues: Queues::new(knobs),
             judged_us: 0,
+            circumstance: None,
             rest_us: (knobs.safety_ms + knobs.core_ms + knobs.rest_ms * 2 / 3) * 1_000,
         }
     }
@@ -207,6 +211,13 @@ impl Checker for Availability {
         if let Seen::Within { fact: Fact::RemovalProposed(member), .. } = seen {
             self.leadership.removals.insert(*member);
         }
-        self.check(now_us, seen).map_err(|it| Objection { story: format!("{}{}", it.story, self.cluster), ..it })
+        self.circumstance = None;
+        self.check(now_us, seen).map_err(|it| Objection { story: format!("{}{}", it.story, self.cluster), ..it })?;
+        self.circumstance = Some(Circumstance::LeaderCannotYield);
+        self.requests.at_limit.take().map_or(Ok(()), Err)
+    }
+
+    fn circumstances(&self) -> &[Circumstance] {
+        self.circumstance.as_slice()
     }
 }

@@ -4,6 +4,7 @@
 //! give up before the bound of recovery, so that bound limits the time in which a member lets any of them wait in vain.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::sometimes;
@@ -23,9 +24,16 @@ const UNAVAILABLE: [EtcdError; 3] = [EtcdError::Timeout, EtcdError::NoLeader, Et
 pub(super) struct Requests {
     /// By kind and number.
     open: BTreeMap<(Kind, u64), Open>,
-    /// By member and kind: when a request first waited after the last answer, and for how long any have waited.
-    gaps_us: BTreeMap<(u64, Kind), (u64, u64)>,
+    gaps: Gaps,
+    /// The same, but a limit of Raft does not end a gap.
+    limited_gaps: Gaps,
+    /// The objection to such a gap, until it is taken.
+    pub at_limit: Option<Objection>,
 }
+
+/// By member and kind: when a request first waited after the last answer, and for how long any have waited.
+#[derive(Debug, Default)]
+struct Gaps(BTreeMap<(u64, Kind), (u64, u64)>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
@@ -122,28 +130,24 @@ impl Requests {
                 waiting.entry((member, kind)).or_insert(passed_us.min(now_us - sent_us));
             }
         }
-        self.gaps_us.retain(|(member, _), _| duties.of(*member).recovers_since_us + passed_us < now_us);
-        for ((member, kind), waited_us) in waiting.into_iter().filter(|it| duties.of(it.0.0).duty > Duty::None) {
-            let (first_us, sum_us) = self.gaps_us.entry((member, kind)).or_insert((now_us, 0));
-            *sum_us += waited_us;
+        let is_too_long = |first_us: u64, sum_us: u64| {
             // If messages are often late, a few requests in a row may time out in a cluster that works.
-            let is_proven = *sum_us > bounds.recovery_us.min(2 * bounds.patience_us()) + answer_us;
+            let is_proven = sum_us > bounds.recovery_us.min(2 * bounds.patience_us()) + answer_us;
             let is_patient = bounds.patience_us() > HOPS * bounds.knobs.hop_us();
-            if is_proven && is_patient && now_us > *first_us + bounds.recovery_us + answer_us {
-                let [since_ms, gap_ms] = [duties.of(member).recovers_since_us, now_us - *first_us].map(|us| us / 1_000);
-                return kind.object(format!(
-                    "member {member} has been in a healthy majority since {since_ms} ms, but has let its clients wait \
-                     for {gap_ms} ms without one answer"
-                ));
-            }
-        }
-        Ok(())
+            is_proven && is_patient && now_us > first_us + bounds.recovery_us + answer_us
+        };
+        let (span_us, obliged) = (now_us - passed_us..now_us, |member| duties.of(member).obliged_since_us);
+        let recovers =
+            |member| Some(duties.of(member)).filter(|it| it.duty > Duty::None).map(|it| it.recovers_since_us);
+        self.at_limit = self.limited_gaps.extend(&waiting, &span_us, obliged, is_too_long).err();
+        self.gaps.extend(&waiting, &span_us, recovers, is_too_long)
     }
 
     fn answered(&mut self, request: (Kind, u64), duties: &Duties) {
         let Some(open) = self.open.remove(&request) else { return };
         let (kind, owed) = (request.0, duties.of(open.member));
-        self.gaps_us.remove(&(open.member, kind));
+        self.gaps.0.remove(&(open.member, kind));
+        self.limited_gaps.0.remove(&(open.member, kind));
         if owed.duty > Duty::None && !open.may_be_lost {
             sometimes!(kind == Kind::Write, "judged: write answered");
             sometimes!(kind == Kind::Read, "judged: read answered");
@@ -165,6 +169,32 @@ impl Requests {
             return request
                 .0
                 .object(format!("member {member} has a working leader, but tells #{} {error:?}", request.1));
+        }
+        Ok(())
+    }
+}
+
+impl Gaps {
+    /// `waiting` is what was waited within this span. `since_us` tells when the bound of a member began, if it has one.
+    fn extend(
+        &mut self,
+        waiting: &BTreeMap<(u64, Kind), u64>,
+        span_us: &Range<u64>,
+        since_us: impl Fn(u64) -> Option<u64>,
+        is_too_long: impl Fn(u64, u64) -> bool,
+    ) -> Result<(), Objection> {
+        self.0.retain(|(member, _), _| since_us(*member).is_some_and(|since_us| since_us < span_us.start));
+        for (&(member, kind), waited_us) in waiting {
+            let Some(since_us) = since_us(member) else { continue };
+            let (first_us, sum_us) = self.0.entry((member, kind)).or_insert((span_us.end, 0));
+            *sum_us += waited_us;
+            if is_too_long(*first_us, *sum_us) {
+                let [since_ms, gap_ms] = [since_us, span_us.end - *first_us].map(|us| us / 1_000);
+                return kind.object(format!(
+                    "member {member} has been in a healthy majority since {since_ms} ms, but has let its clients wait \
+                     for {gap_ms} ms without one answer"
+                ));
+            }
         }
         Ok(())
     }

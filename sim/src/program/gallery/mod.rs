@@ -95,7 +95,7 @@ impl Section {
         let is_shown = |mutant: Mutation, source: &Source| {
             let failure = source.clone().with_mutation(mutant).play().verdict.signature();
             self.row_of(mutant).zip(failure).is_some_and(|(row, failure)| row.contains(&failure))
-                && source.clone().play().verdict == Verdict::Ok
+                && source.clone().play().verdict.has_passed()
         };
         let hidden = self.mutants()?.into_iter().find(|mutant| !sources.iter().any(|source| is_shown(*mutant, source)));
         Ok(hidden.map(|mutant| format!("no run fails with {} as the page says, and passes without", mutant.name())))

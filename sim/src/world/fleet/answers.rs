@@ -11,6 +11,7 @@ use lockstep_proto::mvccpb::Event;
 use lockstep_proto::mvccpb::event::EventType;
 
 use super::ledger::{KEY_PREFIX, Ledger, Past, Truth, Writes};
+use crate::limits::LOST;
 use crate::random::{Purpose, Random};
 
 pub(super) const TTL_MS: u64 = 4_000;
@@ -79,7 +80,8 @@ impl Ledger {
     /// `shown` and `revision` are what the member's store has now.
     pub(super) fn acknowledges(&mut self, truth: &mut Truth, write: Write, shown: &Writes, revision: i64) {
         sometimes!("judged: fleet acknowledges a write");
-        self.demand_writes(truth, write.after, shown, "an acknowledged write is lost");
+        self.demand_writes(truth, write.after, shown, LOST);
+        self.promised.insert(write.number);
         let before = self.acknowledged;
         (self.acknowledged, truth.is_rolled_back) = (before + 1, false);
         let lineage = self.lineage(&truth.past).expect("it has committed a request");
@@ -151,22 +153,24 @@ impl Ledger {
     }
 
     /// The member must show the writes of its snapshot, and the first `after` ones that its history has acknowledged.
-    fn demand_writes(&mut self, truth: &Truth, after: u64, shown: &Writes, place: &'static str) {
+    pub(super) fn demand_writes(&mut self, truth: &Truth, after: u64, shown: &Writes, place: &'static str) {
         let lineage = self.lineage(&truth.past).expect("it has committed a request");
-        let earlier = lineage.acknowledged.iter().filter(|(number, nth)| **nth < after && lineage.keeps(**number));
-        let restored = if let Past::Restored(saved) = &lineage.beginning { Some(&saved.writes) } else { None };
-        sometimes!(restored.is_some(), "judged: fleet serves restored writes");
-        let lost = earlier.map(|it| it.0).chain(restored.into_iter().flatten()).find(|it| !shown.contains(it)).copied();
-        if let Some(lost) = lost {
-            self.object(place, &format!("serves without write {lost}"));
+        let earlier = lineage.acknowledged.iter().filter(|(_, nth)| **nth < after).map(|(number, _)| *number);
+        let lost = earlier.filter(|number| !shown.contains(number)).collect();
+        if let Past::Restored(saved) = &lineage.beginning {
+            sometimes!("judged: fleet serves restored writes");
+            if let Some(lost) = saved.writes.difference(shown).next().copied() {
+                self.object(place, &format!("serves without write {lost} of its snapshot"));
+            }
         }
+        self.loses(&truth.past, lost, &[], place, "serves without");
     }
 
     fn demand_one_change(&mut self, truth: &Truth, revision: i64, key: &Bytes) {
         let lineage = self.lineage(&truth.past).expect("it has committed a request");
-        if lineage.changes.insert(revision, key.clone()).is_some_and(|other| other != key) && lineage.amnesia.is_none()
-        {
-            self.object(USED_TWICE, &format!("sends another change at {revision} than an earlier event had"));
+        if lineage.changes.insert(revision, key.clone()).is_some_and(|other| other != key) {
+            let story = format!("sends another change at {revision} than an earlier event had");
+            self.object_in(self.amnesia(&truth.past), "a revision has two changes", &story);
         }
     }
 }

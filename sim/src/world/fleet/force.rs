@@ -53,9 +53,8 @@ impl Fleet {
         })
     }
 
-    /// Whether this single member serves beside another one that was forced out of the same history, although both
-    /// have had the time to meet.
-    pub(super) fn serves_beside_rival(&self, at: u64) -> bool {
+    /// The single members that serve beside this one, were forced out of the same history, and had the time to meet it.
+    pub(super) fn rivals_of(&self, at: u64) -> Vec<u64> {
         let truth = |at: u64| &self.hosts[&at].volume.truth;
         let former = |at: u64| {
             let Past::Of(index) = truth(at).past else { return None };
@@ -64,7 +63,7 @@ impl Fleet {
             Some(&self.ledger.lineages[index].former).filter(|it| matches!(it, Past::Of(_)) && is_steady && is_alone)
         };
         let is_rival = |other: &u64| truth(*other).left.contains(&at) && former(*other) == former(at);
-        former(at).is_some() && truth(at).left.iter().any(|other| self.are_linked(at, *other) && is_rival(other))
+        truth(at).left.iter().copied().filter(|other| former(at).is_some() && is_rival(other)).collect()
     }
 
     /// `own` is the bid of the process that asks.

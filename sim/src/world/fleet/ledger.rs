@@ -19,9 +19,10 @@
 //! * A rejoining voter is not ready as a learner, and its old files leave it space. A replica is not promoted.
 //! * 20 s after the last act, each sound majority of one history serves writes, reads and watches, and so do its
 //!   replicas. Each possible repair is complete, and each member that serves has the data of its leader.
+//! * In the end, some member serves, and each acknowledged write is served.
 //!
-//! If a member votes with less than it once had, its history has an *amnesia*. Until all members agree again, it may
-//! lose the writes that this member lacks, use their revisions again, and fail to serve.
+//! If a member votes with less than it once had, its history has an *amnesia*, until all members agree again. The rules
+//! then object as ever, and name the amnesia as a circumstance. [`crate::limits`] decides what that excuses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +35,8 @@ use lockstep_core::ports::clock::Instant;
 use lockstep_core::sometimes;
 
 use super::host::home;
-use crate::world::site::Failure;
+use crate::limits::{Circumstance, LOST};
+use crate::world::site::{Failure, Site};
 
 pub(super) const KEY_PREFIX: &str = "write/";
 const UNDONE: &str = "a restore is undone";
@@ -84,7 +86,9 @@ pub(super) struct Truth {
     pub is_refused: bool,
     /// A leader has shown its member that it lacks entries.
     pub is_shown_old: bool,
-    /// A leader has shown its member that the others have lost its entries, and they have. It waits for the operator.
+    /// Those in which its member has dropped the marker of an old copy.
+    pub unmarked_in: Vec<Circumstance>,
+    /// A leader has shown its member that the others have lost its entries. It waits for the operator.
     pub is_diverged: bool,
     /// A cluster that was forced out of its history has stopped its member.
     pub is_left_out: bool,
@@ -126,6 +130,8 @@ pub(super) struct Lineage {
 pub(super) struct Amnesia {
     /// The last such vote.
     pub since: Instant,
+    /// That of the first one.
+    cause: Circumstance,
     /// The writes that all such members still had.
     kept: Writes,
 }
@@ -140,7 +146,15 @@ pub(super) struct Ledger {
     pub at: u64,
     pub now: Instant,
     pub sent: u64,
-    failure: Option<Failure>,
+    /// The writes that any history has acknowledged.
+    pub promised: Writes,
+    objections: Vec<Objection>,
+}
+
+struct Objection {
+    failure: Failure,
+    circumstances: Vec<Circumstance>,
+    lost_writes: Vec<u64>,
 }
 
 impl Saved {
@@ -157,32 +171,76 @@ impl Truth {
 }
 
 impl Lineage {
-    /// Whether no amnesia excuses the loss of this write.
-    pub(super) fn keeps(&self, number: u64) -> bool {
+    /// Whether each member that has had an amnesia still had this write.
+    fn keeps(&self, number: u64) -> bool {
         self.amnesia.as_ref().is_none_or(|amnesia| amnesia.kept.contains(&number))
     }
 
-    fn owes(&self, number: u64) -> bool {
-        self.acknowledged.contains_key(&number) && self.keeps(number)
-    }
-
-    fn forget(&mut self, since: Instant, writes: &Writes) {
+    fn forget(&mut self, since: Instant, cause: Circumstance, writes: &Writes) {
         let kept = writes.iter().copied().filter(|number| self.keeps(*number)).collect();
-        self.amnesia = Some(Amnesia { since, kept });
+        self.amnesia = Some(Amnesia { since, cause: self.amnesia.as_ref().map_or(cause, |first| first.cause), kept });
     }
 }
 
 impl Ledger {
-    pub(super) fn verdict(&mut self) -> Result<(), Failure> {
-        self.failure.take().map_or(Ok(()), Err)
+    /// Returns the first objection since the last call that no limit excuses.
+    pub(super) fn verdict(&mut self, site: &mut Site) -> Result<(), Failure> {
+        let mut objections = self.objections.drain(..);
+        let unexcused =
+            objections.find(|it| !site.limits.excuses(it.failure.place, &it.circumstances, &it.lost_writes));
+        unexcused.map_or(Ok(()), |it| Err(it.failure))
     }
 
     pub(super) fn object(&mut self, place: &'static str, story: &str) {
-        self.failure.get_or_insert(Failure {
-            checker: "operators",
-            place,
-            story: format!("machine {} {story}", self.at),
+        self.object_in([], place, story);
+    }
+
+    pub(super) fn object_in(
+        &mut self,
+        circumstances: impl IntoIterator<Item = Circumstance>,
+        place: &'static str,
+        story: &str,
+    ) {
+        let failure = Failure { checker: "operators", place, story: format!("machine {} {story}", self.at) };
+        self.objections.push(Objection {
+            failure,
+            circumstances: Vec::from_iter(circumstances),
+            lost_writes: Vec::new(),
         });
+    }
+
+    /// Objects to the loss of these writes of a history, if there are any. An amnesia is a circumstance only if it has
+    /// lost them all.
+    pub(super) fn loses(
+        &mut self,
+        past: &Past,
+        mut lost: Vec<u64>,
+        others: &[Circumstance],
+        place: &'static str,
+        deed: &str,
+    ) {
+        let kept = self.lineage(past).and_then(|lineage| lost.iter().find(|number| lineage.keeps(**number)));
+        let Some(named) = kept.or(lost.first()) else { return };
+        let circumstances = self.amnesia(past).filter(|_| kept.is_none()).into_iter().chain(others.iter().copied());
+        self.object_in(circumstances, place, &format!("{deed} write {named}"));
+        lost.retain(|number| self.promised.contains(number));
+        self.objections.last_mut().expect("it was just added").lost_writes = lost;
+    }
+
+    /// Objects to the acknowledged writes that are not `shown` in the end, when the histories `serving` serve.
+    pub(super) fn ends(&mut self, serving: &BTreeSet<usize>, shown: &Writes) {
+        let mut counted = shown.clone();
+        // The latest history comes first: it has inherited the writes of those that it was forced out of.
+        for index in (0..self.lineages.len()).rev() {
+            let acknowledged = self.lineages[index].acknowledged.keys().copied();
+            let lost = Vec::from_iter(acknowledged.filter(|it| self.promised.contains(it) && counted.insert(*it)));
+            let circumstances = match serving {
+                _ if serving.contains(&index) => Vec::new(),
+                _ if serving.is_empty() => vec![Circumstance::MajorityIsLost],
+                others => others.iter().map(|other| self.parting(index, *other)).collect(),
+            };
+            self.loses(&Past::Of(index), lost, &circumstances, LOST, "and all others end without");
+        }
     }
 
     pub(super) fn boots(&mut self, truth: &mut Truth, member_id: u64, is_forced: bool) {
@@ -215,22 +273,29 @@ impl Ledger {
 
     /// The member drops its marker. `is_shared`: the volume of another machine is rolled back, too.
     pub(super) fn forgets_old_copy(&mut self, truth: &mut Truth, is_shared: bool) {
-        truth.is_shown_old &= !(is_shared || self.has_amnesia(&truth.past));
+        truth.unmarked_in.extend(self.amnesia(&truth.past));
+        truth.unmarked_in.extend(is_shared.then_some(Circumstance::SeveralRolledBack));
     }
 
-    /// The member stops because its leader has other entries. Only a real loss excuses it from serving.
+    /// The member stops because its leader has other entries.
     pub(super) fn diverges(&mut self, truth: &mut Truth) {
-        truth.is_diverged = self.has_amnesia(&truth.past);
+        truth.is_diverged = true;
+        self.object_in(
+            self.amnesia(&truth.past),
+            "a member has other entries than its leader",
+            "stops for that reason",
+        );
     }
 
     pub(super) fn votes(&mut self, truth: &mut Truth) {
         truth.has_voted = true;
-        if truth.is_shown_old {
-            self.object("a known old copy votes", "was told by a leader that it lacks entries which it acknowledged");
+        if std::mem::take(&mut truth.is_shown_old) {
+            let story = "was told by a leader that it lacks entries which it acknowledged";
+            self.object_in(truth.unmarked_in.drain(..), "a known old copy votes", story);
         }
         let now = self.now;
         if let Some(lineage) = self.lineage(&truth.past).filter(|_| truth.is_rolled_back) {
-            lineage.forget(now, &truth.writes);
+            lineage.forget(now, Circumstance::RolledBack, &truth.writes);
         }
     }
 
@@ -271,13 +336,15 @@ impl Ledger {
         if let Some(lineage) = self.lineage(source)
             && lineage.ids.insert(truth.member_id, false).is_some()
         {
-            lineage.forget(now, &Writes::new());
+            let cause = if truth.is_rolled_back { Circumstance::RolledBack } else { Circumstance::TakenForNew };
+            lineage.forget(now, cause, &Writes::new());
         }
     }
 
     /// All members agree again after an amnesia, and have these writes.
     pub(super) fn agrees(&mut self, truth: &Truth, index: u64, membership: &Membership, writes: &Writes) {
         sometimes!("judged: fleet after an amnesia");
+        self.demand_writes(truth, u64::MAX, writes, LOST);
         let lineage = self.lineage(&truth.past).expect("it has an amnesia");
         lineage.acknowledged.retain(|number, _| writes.contains(number));
         lineage.ids.retain(|id, _| membership.member(*id).is_some() || membership.is_removed(*id));
@@ -305,9 +372,8 @@ impl Ledger {
     pub(super) fn destroys(&mut self, past: &Past, writes: &Writes, elsewhere: &Writes) {
         let Some(lineage) = self.lineage(past) else { return };
         sometimes!("judged: fleet gives up a copy");
-        if let Some(last) = writes.difference(elsewhere).find(|number| lineage.owes(**number)) {
-            self.object("a last copy is destroyed", &format!("leaves no sound volume with write {last}"));
-        }
+        let lost = writes.difference(elsewhere).copied().filter(|it| lineage.acknowledged.contains_key(it)).collect();
+        self.loses(past, lost, &[], "a last copy is destroyed", "leaves no sound volume with");
     }
 
     /// The member's store has these writes now.
@@ -321,17 +387,17 @@ impl Ledger {
     /// `cluster recover` has forced this volume out of the `former` history. Those that answered have these writes.
     pub(super) fn recovers(&mut self, truth: &Truth, former: &Past, mut answered: Writes) {
         let Some(lineage) = self.lineage(former).filter(|_| truth.past != *former) else { return };
-        answered.retain(|number| lineage.owes(*number));
+        answered.retain(|number| lineage.acknowledged.contains_key(number) && lineage.keeps(*number));
         let forced = self.lineage(&truth.past).expect("it was forced");
         answered.into_iter().for_each(|number| _ = forced.acknowledged.entry(number).or_insert(0));
     }
 
     /// `salvage` has made a store with these writes, and reports no loss.
     pub(super) fn salvages(&mut self, truth: &Truth, salvaged: &Writes) {
-        let Some(lineage) = self.lineage(&truth.past) else { return };
-        sometimes!("judged: fleet salvages a log");
-        if let Some(lost) = truth.writes.difference(salvaged).find(|number| lineage.keeps(**number)) {
-            self.object("a salvage hides a loss", &format!("is salvaged without write {lost}"));
+        if let Past::Of(_) = truth.past {
+            sometimes!("judged: fleet salvages a log");
+            let lost = truth.writes.difference(salvaged).copied().collect();
+            self.loses(&truth.past, lost, &[], "a salvage hides a loss", "is salvaged without");
         }
     }
 
@@ -340,8 +406,11 @@ impl Ledger {
         let is_late_restore = matches!(truth.past, Past::Restored(_)) && self.is_left_out(&truth.past, by);
         truth.is_left_out |= is_late_restore || self.succeeds(by, &truth.past);
         sometimes!(truth.is_left_out, "judged: fleet's former member stops");
-        if !self.is_left_out(&truth.past, by) && truth.past != Past::Empty && !self.is_kin(truth, by) {
-            self.object("another history removes a member", "stops on the word of a member of another history");
+        let (place, story) = ("another history removes a member", "stops on the word of a member of another history");
+        if is_late_restore {
+            self.object_in([Circumstance::RestoredTwice], place, story);
+        } else if !self.is_left_out(&truth.past, by) && truth.past != Past::Empty {
+            self.demand_kin(truth, by, place, "is removed by a member");
         }
     }
 
@@ -411,31 +480,44 @@ impl Ledger {
         is_same_member && matches!(later.past, Past::Of(_))
     }
 
-    fn demand_kin(&mut self, truth: &Truth, other: &Past, place: &'static str, deed: &str) {
-        let (place, story) = match truth.past {
-            _ if self.is_kin(truth, other) => return,
-            Past::Empty => ("an empty member keeps its ID", format!("{deed} under an ID with which it has served")),
-            Past::Restored(_) => (UNDONE, format!("{deed} from before its restore, or with another snapshot")),
-            Past::Of(_) => (place, format!("{deed} of another history")),
-        };
-        self.object(place, &story);
+    /// The cause of the amnesia of this history, if it has one.
+    pub(super) fn amnesia(&self, past: &Past) -> Option<Circumstance> {
+        let Past::Of(index) = past else { return None };
+        self.lineages[*index].amnesia.as_ref().map(|amnesia| amnesia.cause)
     }
 
-    /// Whether the volume may take data from the other one.
-    fn is_kin(&self, truth: &Truth, other: &Past) -> bool {
+    /// The volume must be one that may take data from the other one.
+    fn demand_kin(&mut self, truth: &Truth, other: &Past, place: &'static str, deed: &str) {
         match (&truth.past, other) {
-            (Past::Of(own), Past::Of(other)) => own == other,
-            (_, Past::Of(other)) if self.lineages[*other].ids.get(&truth.member_id) == Some(&true) => {
-                let is_unnoticed = truth.past == Past::Empty && truth.has_voted && !truth.is_refused;
-                is_unnoticed || truth.is_rolled_back || self.lineages[*other].amnesia.is_some()
+            (Past::Of(_), Past::Of(_)) if truth.past == *other => {}
+            (Past::Of(_), Past::Of(_)) => self.object(place, &format!("{deed} of another history")),
+            (own, Past::Of(index)) if self.lineages[*index].ids.get(&truth.member_id) == Some(&true) => {
+                let is_unnoticed = *own == Past::Empty && truth.has_voted && !truth.is_refused;
+                let circumstances = [
+                    truth.is_rolled_back.then_some(Circumstance::RolledBack),
+                    is_unnoticed.then_some(Circumstance::TakenForNew),
+                    self.amnesia(other),
+                ];
+                let story = format!("{deed} under an ID with which it has served before it was emptied or restored");
+                self.object_in(circumstances.into_iter().flatten(), "a member takes part twice", &story);
             }
-            (Past::Empty, _) => true,
-            (own, other) => self.beginning(own) == self.beginning(other),
+            (Past::Empty, _) => {}
+            (own, _) if self.beginning(own) == self.beginning(other) => {}
+            (Past::Restored(_), _) => {
+                self.object(UNDONE, &format!("{deed} from before its restore, or with another snapshot"))
+            }
+            (Past::Of(_), _) => self.object(place, &format!("{deed} of another history")),
         }
     }
 
-    fn has_amnesia(&self, past: &Past) -> bool {
-        matches!(past, Past::Of(index) if self.lineages[*index].amnesia.is_some())
+    /// What has made the later one of two histories.
+    fn parting(&self, one: usize, other: usize) -> Circumstance {
+        let (one, other) = (self.lineages[one].root, self.lineages[other].root);
+        match self.lineages[one.max(other)].beginning {
+            _ if one == other => Circumstance::Forced,
+            Past::Empty => Circumstance::Bootstrapped,
+            _ => Circumstance::Restored,
+        }
     }
 
     fn beginning<'a>(&'a self, past: &'a Past) -> &'a Past {

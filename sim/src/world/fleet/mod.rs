@@ -117,7 +117,7 @@ impl Fleet {
         site.counted.acknowledged = self.ledger.acknowledged;
         site.after(ROUND_MS * 1_000, 0, 0, What::FleetRound);
         self.said.drain(..).for_each(|line| site.say(&line));
-        self.ledger.verdict()
+        self.ledger.verdict(site)
     }
 
     fn host(&mut self, at: u64) -> &mut Host {

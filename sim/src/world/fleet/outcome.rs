@@ -1,6 +1,8 @@
 //! The part of the checker that looks at all machines. Above all, caution must not cost the cluster: in the end, the
 //! members of one history accept each other, and each replacement that can finish has finished.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use lockstep_core::member::membership::Member;
 use lockstep_core::mvcc::View;
@@ -11,7 +13,8 @@ use super::Fleet;
 use super::answers::{Lease, TTL_MS};
 use super::host::{Host, Process, home};
 use super::ledger::{Ledger, Past, Truth, Writes, writes_in};
-use crate::world::site::Failure;
+use crate::limits::Circumstance;
+use crate::world::site::{Failure, Site};
 
 /// The end is judged if the operator has done nothing for so many election timeouts, and no less than by default.
 pub(super) const QUIET_TIMEOUTS: u64 = 20;
@@ -20,21 +23,27 @@ pub(super) const QUIET_TIMEOUTS: u64 = 20;
 type Objection = Option<(u64, &'static str)>;
 
 impl Fleet {
-    pub(in crate::world) fn check_the_end(&mut self) -> Result<(), Failure> {
-        if self.now.saturating_since(self.last_act) < self.timeouts_ms(QUIET_TIMEOUTS) {
+    pub(in crate::world) fn check_the_end(&mut self, site: &mut Site) -> Result<(), Failure> {
+        let quiet_ms = self.timeouts_ms(QUIET_TIMEOUTS);
+        if self.now.saturating_since(self.last_act) < quiet_ms {
+            let note =
+                format!("the end is not judged, because it comes within {quiet_ms} ms of the operator's last act");
+            site.counted.notes.push(note);
             return Ok(());
         }
-        let idle = (0..self.ledger.lineages.len()).find_map(|index| self.idle_member(index));
-        if let Some((at, place)) = idle.or_else(|| self.idle_restore()).or_else(|| self.idle_copies()) {
-            let Host { client, trouble, .. } = &self.hosts[&at];
-            let served_ms = client.served.map(|last| last.map_or(0, |last| last.0));
-            let story = format!("has last served writes, reads and events at {served_ms:?} ms, and said it {trouble}");
-            self.judge(at, |ledger, _| ledger.object(place, &story));
+        self.demand_service();
+        for at in 1..=self.knobs.machines() {
+            if let Some(place) = self.wrong_answers(at) {
+                self.judge(at, |ledger, _| ledger.object(place, "still serves so at the end"));
+            }
+            for rival in self.rivals_of(at) {
+                let circumstance = (!self.are_linked(at, rival)).then_some(Circumstance::RivalIsCutOff);
+                let story = format!("serves beside machine {rival}");
+                self.judge(at, |ledger, _| ledger.object_in(circumstance, "two forced survivors serve", &story));
+            }
         }
-        if let Some((at, place)) = self.hosts.keys().find_map(|at| Some((*at, self.wrong_answers(*at)?))) {
-            self.judge(at, |ledger, _| ledger.object(place, "still serves so at the end"));
-        }
-        self.ledger.verdict()
+        self.demand_all_writes();
+        self.ledger.verdict(site)
     }
 
     /// Shows the ledger what a machine does with its volume.
@@ -86,35 +95,91 @@ impl Fleet {
         Some(())
     }
 
-    fn idle_member(&self, index: usize) -> Objection {
-        let (lineage, past) = (&self.ledger.lineages[index], Past::Of(index));
-        // Rows are not repaired here, so a leader that lacks values may be unable to send a snapshot.
-        let lacks_values = self.hosts.values().any(|host| host.volume.truth.lacks_values);
-        let has_its_volume = |member: &Member| {
-            let truth = &self.hosts[&home(member)].volume.truth;
-            truth.past == past && truth.member_id == member.id
-        };
-        let is_fit = |member: &&Member| is_sound(&self.hosts[&home(member)]) && has_its_volume(member);
-        let (learners, voters): (Vec<_>, Vec<_>) = lineage.members.1.iter().partition(|member| member.is_learner);
-        let (fit, unfit): (Vec<&Member>, Vec<_>) = voters.into_iter().partition(is_fit);
-        if fit.len() <= unfit.len() || lineage.amnesia.is_some() || lacks_values || self.is_left_out(&past) {
-            return None;
+    fn demand_service(&mut self) {
+        let of_history = |index| Some((self.idle_member(index)?, self.hindrances(index)));
+        let mut idle = Vec::from_iter((0..self.ledger.lineages.len()).filter_map(of_history));
+        idle.extend(self.idle_restore().map(|(at, place)| {
+            let is_left_out = self.is_left_out(&self.hosts[&at].volume.truth.past);
+            ((at, place), Vec::from_iter(is_left_out.then_some(Circumstance::RestoredTwice)))
+        }));
+        idle.extend(self.idle_copies().map(|objection| (objection, Vec::new())));
+        // Each sound majority has had its objection.
+        if idle.is_empty() && !self.hosts.keys().any(|at| self.serves(*at)) {
+            idle.push(((1, "no member serves"), vec![Circumstance::MajorityIsLost]));
         }
-        // A limit of Raft: only the lost leader knew that the change which makes them a majority is committed.
+        for ((at, place), circumstances) in idle {
+            let Host { client, trouble, .. } = &self.hosts[&at];
+            let served_ms = client.served.map(|last| last.map_or(0, |last| last.0));
+            let story = format!("has last served writes, reads and events at {served_ms:?} ms, and said it {trouble}");
+            self.judge(at, |ledger, _| ledger.object_in(circumstances, place, &story));
+        }
+    }
+
+    /// If no member serves, a write counts as kept while a sound volume has it.
+    fn demand_all_writes(&mut self) {
+        let (mut serving, mut shown) = (BTreeSet::new(), Writes::new());
+        for (at, host) in self.hosts.iter().filter(|(at, _)| self.serves(**at)) {
+            if let (Past::Of(index), Some(running)) = (&host.volume.truth.past, self.running(*at)) {
+                serving.insert(*index);
+                shown.extend(writes_in(&running.view()));
+            }
+        }
+        if serving.is_empty() {
+            shown = self.readable(|_| true);
+            shown.extend(self.hosts.values().flat_map(|host| &host.unmounted).flat_map(|it| &it.truth.writes));
+        }
+        self.judge(1, |ledger, _| ledger.ends(&serving, &shown));
+    }
+
+    /// What may keep the sound majority of this history from serving.
+    fn hindrances(&self, index: usize) -> Vec<Circumstance> {
+        let (past, (fit, _)) = (Past::Of(index), self.voters(index));
         let is_unaware = |member: &&Member| {
             let voters = self.running(home(member)).map(|running| running.member.voters()).unwrap_or_default();
             !voters.is_empty() && 2 * fit.iter().filter(|it| voters.contains(&it.id)).count() <= voters.len()
         };
-        if fit.iter().all(is_unaware) {
+        let lacks_values = self.hosts.values().any(|host| host.volume.truth.lacks_values);
+        let found = [
+            self.ledger.amnesia(&past),
+            self.is_left_out(&past).then_some(Circumstance::Forced),
+            fit.iter().all(is_unaware).then_some(Circumstance::ChangeIsUnknown),
+            lacks_values.then_some(Circumstance::ValuesAreDamaged),
+        ];
+        found.into_iter().flatten().collect()
+    }
+
+    /// The voters of this history that are fit, and the others.
+    fn voters(&self, index: usize) -> (Vec<&Member>, Vec<&Member>) {
+        let voters = self.ledger.lineages[index].members.1.iter().filter(|member| !member.is_learner);
+        voters.partition(|member| self.is_fit(member, index))
+    }
+
+    fn is_fit(&self, member: &Member, index: usize) -> bool {
+        is_sound(&self.hosts[&home(member)]) && self.has_its_volume(member, index)
+    }
+
+    fn has_its_volume(&self, member: &Member, index: usize) -> bool {
+        let truth = &self.hosts[&home(member)].volume.truth;
+        truth.past == Past::Of(index) && truth.member_id == member.id
+    }
+
+    fn idle_member(&self, index: usize) -> Objection {
+        let (lineage, past, (fit, unfit)) = (&self.ledger.lineages[index], Past::Of(index), self.voters(index));
+        if fit.len() <= unfit.len() {
             return None;
         }
+        let is_fit = |member: &&Member| self.is_fit(member, index);
         sometimes!("judged: fleet's sound majority serves");
         if let Some(at) = fit.into_iter().map(home).find(|at| !self.serves(*at)) {
             return Some((at, "a sound majority does not serve"));
         }
 
-        let (replicas, learners): (Vec<&Member>, Vec<_>) =
-            learners.into_iter().partition(|member| lineage.replicas.contains(&member.id));
+        let (replicas, learners): (Vec<&Member>, Vec<_>) = lineage
+            .members
+            .1
+            .iter()
+            .filter(|it| it.is_learner)
+            .partition(|member| lineage.replicas.contains(&member.id));
         let replicas = Vec::from_iter(replicas.into_iter().filter(|member| self.hosts[&home(member)].is_replica));
         sometimes!(replicas.iter().any(is_fit), "judged: fleet's replica serves");
         if let Some(at) = replicas.iter().copied().filter(is_fit).map(home).find(|at| !self.serves(*at)) {
@@ -127,7 +192,7 @@ impl Fleet {
             self.flags().auto_repair && lacks_store && !lacks_log && !host.forces && may_vote(host)
         };
         let listed = || unfit.iter().chain(&replicas);
-        if let Some(member) = listed().filter(|member| has_its_volume(member)).find(can_fetch) {
+        if let Some(member) = listed().filter(|member| self.has_its_volume(member, index)).find(can_fetch) {
             return Some((home(member), "a member with a sound log fetches no store"));
         }
 
@@ -151,9 +216,7 @@ impl Fleet {
         let is_unused = |host: &Host| is_sound(host) && matches!(host.volume.truth.past, Past::Restored(_));
         let unused = || self.hosts.iter().filter(|it| is_unused(it.1)).map(|(at, host)| (*at, &host.volume.truth.past));
         let is_majority = |past| 2 * unused().filter(|(_, other)| *other == past).count() as u64 > self.knobs.members;
-        unused()
-            .find(|(_, past)| is_majority(*past) && !self.is_left_out(past))
-            .map(|(at, _)| (at, "a restored majority does not serve"))
+        unused().find(|(_, past)| is_majority(*past)).map(|(at, _)| (at, "a restored majority does not serve"))
     }
 
     /// If all members have returned to old copies, nobody has anything better to wait for.
@@ -192,9 +255,6 @@ impl Fleet {
         let is_steady = self.now.saturating_since(*steady_since) > self.timeouts_ms(2);
         if is_steady && running.membership().members().map(home).any(dismisses) {
             return Some("a former member runs beside the recovered cluster");
-        }
-        if self.serves_beside_rival(at) {
-            return Some("two forced survivors serve");
         }
         let (view, leader) = (running.view(), self.leader_of(at).filter(|_| self.serves(at))?);
         // A replica compares itself after two reads.

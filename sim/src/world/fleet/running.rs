@@ -87,7 +87,10 @@ impl Fleet {
         }
         let is_old_copy = matches!(cause, Some(Cause::OldCopy(_)));
         sometimes!(is_old_copy, "judged: fleet's old copy stays out");
-        self.host(at).volume.truth.is_shown_old |= is_old_copy;
+        let truth = &mut self.host(at).volume.truth;
+        if is_old_copy {
+            (truth.is_shown_old, truth.unmarked_in) = (true, Vec::new());
+        }
         self.exit(at, reason);
     }
 

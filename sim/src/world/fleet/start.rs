@@ -25,6 +25,7 @@ use super::host::{Host, Process, Running, TOKEN, Waiting, home, initial, machine
 use super::jobs::Jobs;
 use super::ledger::Past;
 use crate::fault::change::peer_url;
+use crate::limits::Circumstance;
 use crate::member::{self, SimMember};
 
 /// How a member without entries gets them.
@@ -346,9 +347,8 @@ impl Fleet {
         if !matches!(start.step(), Step::Run { .. }) {
             return self.follow(at, start);
         }
-        if is_judged {
-            self.judge(at, |ledger, _| ledger.object("a clone runs", "starts beside its original"));
-        }
+        let circumstance = (!is_judged).then_some(Circumstance::OriginalIsSilent);
+        self.judge(at, |ledger, _| ledger.object_in(circumstance, "a clone runs", "starts beside its original"));
         self.host(at).is_enabled = false;
         Err("the operator stops this clone".to_owned())
     }
