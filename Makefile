@@ -31,8 +31,6 @@ SIM = $(SIM_TARGET)/release/lockstep-sim
 INSTRUMENTED_SIM = $(abspath $(BUILT))/debug/instrumented-sim
 # Never a single package: cargo would build its dependencies again, with other features.
 WORKSPACE = --workspace$(if $(TEST_FEATURES), --features $(TEST_FEATURES))
-# The model checks are a workspace of their own; their manifest says why.
-MODEL = --manifest-path tests/model/Cargo.toml
 # Has the programs of `make lab`.
 LAB = target/lab
 # The etcd of `make gallery`; .ci/oracles builds this one.
@@ -86,7 +84,6 @@ quick: lint ## formatting, clippy, and the tests of core and simulator
 
 fmt: ## format the code
 	$(CARGO) fmt --all
-	$(CARGO) fmt $(MODEL)
 
 docs: ## write the generated pages of docs/reference
 	LOCKSTEP_UPDATE_DOCS=1 $(CARGO) test $(WORKSPACE) --test tidy --test it page_is_current
@@ -105,9 +102,7 @@ install: all-programs ## install into PREFIX (/usr/local); ETCD_NAMES=1 also lin
 
 lint: ## formatting and clippy
 	$(CARGO) fmt --all --check
-	$(CARGO) fmt $(MODEL) --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
-	$(CARGO) clippy $(MODEL) --target-dir "$(BUILT)" --all-targets -- -D warnings
 
 test-all test-rest sim-test: export LOCKSTEP_INSTRUMENTED_SIM ?= $(INSTRUMENTED_SIM)
 
@@ -119,7 +114,6 @@ test-rest: all-tests ## the tests that `make test` leaves out
 
 all-tests: sim-for-tests
 	$(call build_tests,$(WORKSPACE)) >$(TESTS)
-	$(call build_tests,$(MODEL)) >>$(TESTS)
 
 skips: ## count what has been skipped since the last run of tests began, by reason
 	@echo "skipped, by reason ($(LOCKSTEP_SKIPS) names the tests):"

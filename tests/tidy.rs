@@ -99,7 +99,7 @@ const ORDERS: &[(&str, &[&str])] = &[
         "check", "requests", "restored", "scripted_cluster", "quiet_cluster", "member", "watch_driver", "lease_driver",
         "facts",
         "bucket", "network", "choices", "knobs", "workload", "timeline", "history ops", "links", "words", "notation", "disk",
-        "clock", "health", "trace", "profiler", "random", "marks",
+        "clock", "limits", "health", "trace", "profiler", "random", "marks",
     ]),
 ];
 
@@ -218,7 +218,7 @@ fn every_rule_can_fail() {
         ("folders", "src/server/node/a.rs", "use crate::{api::kv, peer};\nuse super::super::jobs;", 2),
         ("folders", "src/server/loose.rs", "//! x", 1),
         ("folders", "sim/src/network.rs", "use crate::fault::Kind;\nuse crate::links::Links;", 1),
-        ("folders", "sim/src/fault/a.rs", "use crate::world::World;", 1),
+        ("folders", "sim/src/fault/a.rs", "use crate::world::Simulation;", 1),
         ("a member owns", "src/server/api/a.rs", "static A: AtomicU64 = x;\nstatic B: HeaderName = y;", 1),
         ("tests use", "tests/it/api/a.rs", "fn put() {}\nlet deadline = Instant::now() + LIMIT;", 2),
         ("tests use", "tests/it/util/a.rs", "fn put() {}", 0),
@@ -351,8 +351,7 @@ fn orders(tree: &Tree) -> Vec<String> {
     for file in tree.rust() {
         let module = file.module();
         let [root, own, ..] = module.as_slice() else { continue };
-        // `released` has earlier names for all modules, which re-export them.
-        let is_ordered = own != "bin" && own != "released";
+        let is_ordered = own != "bin";
         let Some((_, order)) = ORDERS.iter().find(|(name, _)| name == root && is_ordered) else { continue };
         let rank = |name: &str| order.iter().position(|names| names.split(' ').any(|known| known == name));
         let Some(own_rank) = rank(own) else {
@@ -361,11 +360,10 @@ fn orders(tree: &Tree) -> Vec<String> {
         };
         for (line, path) in &file.paths {
             let inside = file.resolve(path).unwrap_or_default();
-            // The released methods of `Fault` name these types.
-            let is_released = file.path == "sim/src/fault/mod.rs"
-                && inside.last().is_some_and(|name| ["World", "Step"].contains(&name.as_str()));
+            // A line for the director is a `Fault`, too.
+            let is_step = file.path == "sim/src/fault/mod.rs" && inside.last().is_some_and(|name| name == "Step");
             if let [other_root, other, ..] = inside.as_slice()
-                && !is_released
+                && !is_step
                 && other_root == root
                 && rank(other).is_some_and(|rank| rank < own_rank)
             {
@@ -378,7 +376,7 @@ fn orders(tree: &Tree) -> Vec<String> {
 
 fn node_methods(tree: &Tree) -> Vec<String> {
     // The discovery by URL has a `Node` of its own.
-    let allowed = ["src/server/node/", "src/server/released.rs", "src/server/discovery/v2.rs"];
+    let allowed = ["src/server/node/", "src/server/discovery/v2.rs"];
     let may = |path: &str| allowed.iter().any(|start| path.starts_with(start));
     let others = tree.rust().filter(|f| f.path.starts_with("src/server/") && !may(&f.path));
     others.flat_map(|file| file.code_with(&["impl Node "])).collect()

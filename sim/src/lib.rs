@@ -11,6 +11,7 @@
 //! workload  the requests that simulated clients draw          workload/
 //! ops       watches, leases, locks and the v2 API             ops/
 //! check     the checkers of a run, one file per invariant     check/ health.rs
+//! limits    the objections that the fault model excuses       limits.rs
 //! disk      an in-memory disk with realistic crashes          disk/
 //! member    one member, driven stage by stage                 member/ watch_driver.rs lease_driver.rs
 //! quiet     a cluster for tests of a single failure           quiet_cluster.rs
@@ -64,6 +65,7 @@ pub mod health;
 pub mod history;
 pub mod knobs;
 pub(crate) mod lease_driver;
+pub mod limits;
 #[doc(hidden)]
 pub mod links;
 mod machine;

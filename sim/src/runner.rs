@@ -47,7 +47,7 @@ pub(crate) fn measure(script: Script, options: Options) -> Run {
     use madsim::runtime::Runtime;
     use madsim::time::{TimeHandle, sleep_until};
 
-    use crate::world::World;
+    use crate::world::Simulation;
 
     /// madsim rounds shorter sleeps up to this duration. For a shorter wait, madsim's clock is advanced instead.
     const LEAST_SLEEP: Duration = Duration::from_millis(1);
@@ -61,7 +61,7 @@ pub(crate) fn measure(script: Script, options: Options) -> Run {
         runtime.block_on(async {
             let clock = TimeHandle::current();
             let begin = clock.now_instant();
-            let mut world = World::new(script, options);
+            let mut world = Simulation::new(script, options, Plugins::default());
             while let Some(time_us) = world.next_time_us() {
                 let due = begin + Duration::from_micros(time_us);
                 let wait = due.saturating_duration_since(clock.now_instant());

@@ -23,7 +23,7 @@ use super::load::Load;
 use super::roles::{self, Cast};
 use super::situation::Situation;
 use crate::fault::links::{lasting, time, time_after};
-use crate::fault::{Fault, Target, rules};
+use crate::fault::{Fault, World, rules};
 use crate::scenario::{Grammar, What};
 use crate::words::{Words, print_time};
 
@@ -135,7 +135,7 @@ impl Fault for Step {
         Some(self)
     }
 
-    fn inject(&self, _: &mut dyn Target) -> Result<(), String> {
+    fn strike(&self, _: &mut World) -> Result<(), String> {
         Err("only a scenario can have this line".to_owned())
     }
 }

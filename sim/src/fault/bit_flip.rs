@@ -15,7 +15,7 @@
 
 use super::crash::down_us;
 use super::timed::Timed;
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::disk::MemDisk;
 use crate::random::Random;
 use crate::words::Words;
@@ -146,7 +146,7 @@ fn fault(kind: &'static str, member: u64, path: String, bits: Vec<(u64, u8)>, fo
 /// A fault that XORs the byte at each offset with its mask. If no byte exists, the error names `flips[named]`.
 pub(super) fn flipping(line: Timed, path: String, flips: Vec<(u64, u8)>, named: usize) -> Box<dyn Fault> {
     let (member, damage) = (line.member, (path.clone(), flips.clone()));
-    let undo = move |world: &mut dyn Target| {
+    let undo = move |world: &mut World| {
         let (path, flips) = &damage;
         if !world.leave_damage(member, path, flips) {
             let disk = stop_for_repair(world, member);
@@ -166,7 +166,7 @@ pub(super) fn flipping(line: Timed, path: String, flips: Vec<(u64, u8)>, named: 
 }
 
 /// Stops the member and returns its disk: while a process runs, nobody else may change its files.
-pub(super) fn stop_for_repair(world: &mut dyn Target, member: u64) -> &MemDisk {
+pub(super) fn stop_for_repair(world: &mut World, member: u64) -> &MemDisk {
     if world.is_up(member) {
         world.stop(member, REPAIR_US);
     }

@@ -27,7 +27,7 @@ use std::fmt;
 
 use super::links::{self, lasting, time_after};
 use super::timed::Timed;
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
@@ -175,7 +175,7 @@ fn one_of<'a, T>(words: &mut Words, what: &str, all: &'a [T], name: fn(&T) -> &s
 }
 
 fn fault(member: u64, trouble: Trouble, for_us: u64) -> Box<dyn Fault> {
-    let begin = move |world: &mut dyn Target| {
+    let begin = move |world: &mut World| {
         world.bucket_troubles().push((member, trouble));
         Ok(())
     };

@@ -3,10 +3,10 @@
 use std::fmt;
 
 use super::change::Change;
-use super::{Fault, Target};
+use super::{Fault, World};
 use crate::network::Impairment;
 
-type Action<T> = Box<dyn Fn(&mut dyn Target) -> T>;
+type Action<T> = Box<dyn Fn(&mut World) -> T>;
 type Impairments = Box<dyn Fn(&[u64]) -> Vec<Impairment>>;
 
 /// The fields are the answers to the methods of [`Fault`].
@@ -29,14 +29,14 @@ impl BuiltIn {
         kind: &'static str,
         members: Vec<u64>,
         words: String,
-        inject: impl Fn(&mut dyn Target) -> Result<(), String> + 'static,
+        inject: impl Fn(&mut World) -> Result<(), String> + 'static,
     ) -> BuiltIn {
         let (inject, heal): (Action<_>, Action<_>) = (Box::new(inject), Box::new(|_| {}));
         BuiltIn { kind, members, words, inject, heal, lasts_us: None, changes: vec![], loses: None, impairments: None }
     }
 
     /// Makes the fault last until `heal` undoes it.
-    pub(super) fn lasting(self, lasts_us: u64, heal: impl Fn(&mut dyn Target) + 'static) -> BuiltIn {
+    pub(super) fn lasting(self, lasts_us: u64, heal: impl Fn(&mut World) + 'static) -> BuiltIn {
         BuiltIn { lasts_us: Some(lasts_us), heal: Box::new(heal), ..self }
     }
 
@@ -70,11 +70,11 @@ impl Fault for BuiltIn {
         self.impairments.as_ref().map(|of| of(ids))
     }
 
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
+    fn strike(&self, world: &mut World) -> Result<(), String> {
         (self.inject)(world)
     }
 
-    fn heal(&self, world: &mut dyn Target) {
+    fn end(&self, world: &mut World) {
         (self.heal)(world);
     }
 }

@@ -31,7 +31,7 @@ use lockstep_proto::raftpb::ConfChange;
 use super::built_in::BuiltIn;
 use super::crash::running;
 use super::links::{self, exists};
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::machine::Place;
 use crate::random::Random;
 use crate::words::Words;
@@ -249,7 +249,7 @@ fn parse_move_leader(words: &mut Words) -> Result<Box<dyn Fault>, String> {
 
 /// The leader is asked to transfer its leadership to the member `to`.
 fn move_leader(to: u64) -> Box<dyn Fault> {
-    let inject = move |world: &mut dyn Target| {
+    let inject = move |world: &mut World| {
         let leader = *world.leaders().last().ok_or("nobody leads")?;
         world.machine(leader).member.input(Input::Transfer(to));
         world.wake(leader);

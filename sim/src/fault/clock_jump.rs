@@ -11,7 +11,7 @@
 
 use super::built_in::BuiltIn;
 use super::links::{self, exists, time_after};
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
@@ -29,7 +29,7 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
 }
 
 fn fault(member: u64, by_us: u64) -> Box<dyn Fault> {
-    let inject = move |world: &mut dyn Target| {
+    let inject = move |world: &mut World| {
         exists(world, member)?;
         let now_us = world.now_us();
         world.machine(member).clock.jump(now_us, by_us);

@@ -10,7 +10,7 @@ use lockstep_core::ports::clock::Instant;
 
 use super::built_in::BuiltIn;
 use super::crash::running;
-use super::{Fault, Kind, Target, links};
+use super::{Fault, Kind, World, links};
 
 pub(super) const KIND: Kind = Kind {
     name: "compact",
@@ -20,7 +20,7 @@ pub(super) const KIND: Kind = Kind {
 const PATIENCE_MS: u64 = 2_000;
 
 fn fault(member: u64) -> Box<dyn Fault> {
-    let inject = move |world: &mut dyn Target| {
+    let inject = move |world: &mut World| {
         running(world, member)?;
         let now_us = world.now_us();
         let machine = world.machine(member);

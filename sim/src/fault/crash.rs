@@ -24,7 +24,7 @@
 use super::built_in::BuiltIn;
 use super::crash_inside::{self, Place};
 use super::links::exists;
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::disk::Loss;
 use crate::random::Random;
 use crate::words::{Words, print_time};
@@ -70,7 +70,7 @@ fn parse(kind: &'static str, words: &mut Words) -> Result<Box<dyn Fault>, String
 
 /// A crash that happens at once, and not inside of a disk operation.
 fn fault(kind: &'static str, member: u64, down_us: u64) -> Box<dyn Fault> {
-    let inject = move |world: &mut dyn Target| {
+    let inject = move |world: &mut World| {
         running(world, member)?;
         world.crash(member, loss(kind), down_us);
         Ok(())
@@ -80,7 +80,7 @@ fn fault(kind: &'static str, member: u64, down_us: u64) -> Box<dyn Fault> {
 
 // Helpers for faults of members and disks.
 
-pub(super) fn running(world: &dyn Target, member: u64) -> Result<(), String> {
+pub(super) fn running(world: &World, member: u64) -> Result<(), String> {
     exists(world, member)?;
     if world.is_up(member) { Ok(()) } else { Err(format!("member {member} is down")) }
 }

@@ -13,7 +13,7 @@
 
 use super::built_in::BuiltIn;
 use super::crash::{down_us, for_us, parse_loss};
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::disk::Loss;
 use crate::random::Random;
 use crate::words::{Words, print_time};
@@ -33,7 +33,7 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
 fn fault(losses: Vec<Loss>, down_us: u64) -> Box<dyn Fault> {
     let names: Vec<&str> = losses.iter().map(|loss| loss.name()).collect();
     let members = (1..=losses.len() as u64).collect();
-    let inject = move |world: &mut dyn Target| {
+    let inject = move |world: &mut World| {
         let up: Vec<_> = world.ids().into_iter().zip(&losses).filter(|(id, _)| world.is_up(*id)).collect();
         if up.is_empty() {
             return Err("everyone is down".to_owned());

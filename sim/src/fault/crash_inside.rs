@@ -25,7 +25,7 @@
 
 use super::built_in::BuiltIn;
 use super::crash::{down_us, for_us, parse_loss, pick_up, running};
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::disk::Loss;
 use crate::machine::PowerCut;
 use crate::random::Random;
@@ -105,7 +105,7 @@ pub(super) fn fault(kind: &'static str, member: u64, place: Place, loss: Option<
     }
     words.extend(loss.map(|loss| format!(" {}", loss.name())));
     let loss = loss.unwrap_or_else(|| super::crash::loss(kind));
-    let inject = move |world: &mut dyn Target| {
+    let inject = move |world: &mut World| {
         running(world, member)?;
         let machine = world.machine(member);
         let disk = machine.member.disk().clone();

@@ -7,7 +7,7 @@
 
 use super::built_in::BuiltIn;
 use super::links::lasting;
-use super::{Fault, Kind, Target};
+use super::{Fault, Kind, World};
 use crate::words::{Words, print_members, print_time};
 
 pub(super) const KIND: Kind = Kind { name: "cut-clients", draw: |_, _| None, parse };
@@ -22,6 +22,6 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
         }
         Ok(())
     });
-    let heal = move |world: &mut dyn Target| cut.iter().for_each(|member| world.machine(*member).client_cuts -= 1);
+    let heal = move |world: &mut World| cut.iter().for_each(|member| world.machine(*member).client_cuts -= 1);
     Ok(fault.lasting(lasts_us, heal).boxed())
 }

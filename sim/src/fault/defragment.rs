@@ -9,7 +9,7 @@
 
 use super::built_in::BuiltIn;
 use super::crash::running;
-use super::{Fault, Kind, Target, links};
+use super::{Fault, Kind, World, links};
 
 pub(crate) const KIND: Kind = Kind {
     name: "defragment",
@@ -18,7 +18,7 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 fn fault(member: u64) -> Box<dyn Fault> {
-    let inject = move |world: &mut dyn Target| {
+    let inject = move |world: &mut World| {
         running(world, member)?;
         world.machine(member).member.defragment();
         Ok(())

@@ -9,7 +9,7 @@ use lockstep_core::member::raft::Input;
 
 use super::built_in::BuiltIn;
 use super::crash::running;
-use super::{DrawContext, Fault, Kind, Target, links};
+use super::{DrawContext, Fault, Kind, World, links};
 use crate::network::{Effect, Impairment};
 use crate::random::Random;
 use crate::words::{Words, print_time};
@@ -34,7 +34,7 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
 fn fault(from: u64, to: u64, lasts_us: u64) -> Box<dyn Fault> {
     // The cut loses what is in flight, and the half-open link hides the cut from the sender.
     let parts = move || [Effect::Cut, Effect::HalfOpen].map(|effect| Impairment::Link(from, to, effect));
-    let inject = move |world: &mut dyn Target| {
+    let inject = move |world: &mut World| {
         running(world, from)?;
         running(world, to)?;
         parts().iter().for_each(|part| world.network().impair(part));
@@ -43,7 +43,7 @@ fn fault(from: u64, to: u64, lasts_us: u64) -> Box<dyn Fault> {
         receiver.find_gone(from);
         Ok(())
     };
-    let heal = move |world: &mut dyn Target| {
+    let heal = move |world: &mut World| {
         parts().iter().for_each(|part| world.network().mend(part));
         let sender = &mut world.machine(from).member;
         sender.input(Input::Unreachable(to));

@@ -23,7 +23,7 @@
 use super::crash::{down_us, for_us, pick_up};
 use super::fsync_error::{Place, WHERE, parse_place};
 use super::timed::Timed;
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::disk::{MemDisk, Once};
 use crate::random::Random;
 use crate::words::Words;
@@ -54,7 +54,7 @@ fn fault(member: u64, what: (&str, Once), place: Place, for_us: u64) -> Box<dyn 
         disk.fail_once(what.1, place.1);
         Ok(())
     };
-    let undo = move |world: &mut dyn Target| {
+    let undo = move |world: &mut World| {
         let machine = world.machine(member);
         if machine.member.disk().stop_failing_once() {
             machine.excuse();

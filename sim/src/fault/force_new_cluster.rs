@@ -9,7 +9,7 @@
 
 use super::built_in::BuiltIn;
 use super::links::{self, exists};
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::random::Random;
 use crate::words::Words;
 
@@ -26,7 +26,7 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
 }
 
 fn fault(member: u64) -> Box<dyn Fault> {
-    let inject = move |world: &mut dyn Target| {
+    let inject = move |world: &mut World| {
         exists(world, member)?;
         world.force_new_cluster(member)
     };

@@ -15,7 +15,7 @@
 
 use super::crash::{down_us, for_us, pick_up};
 use super::timed::Timed;
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::disk::{FailedSync, MemDisk};
 use crate::random::Random;
 use crate::words::Words;
@@ -57,6 +57,6 @@ fn fault(member: u64, place: Place, after: (&str, FailedSync), for_us: u64) -> B
         disk.fail_sync(place.1, 1);
         Ok(())
     };
-    let undo = move |world: &mut dyn Target| world.machine(member).member.disk().fail_sync("", 0);
+    let undo = move |world: &mut World| world.machine(member).member.disk().fail_sync("", 0);
     Timed { kind: KIND.name, member, words: format!("{} {}", place.0, after.0), for_us }.damaging(None, begin, undo)
 }

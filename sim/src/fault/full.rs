@@ -11,7 +11,7 @@
 
 use super::crash::{down_us, for_us, pick_up};
 use super::timed::Timed;
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::disk::MemDisk;
 use crate::random::Random;
 use crate::words::Words;
@@ -39,6 +39,6 @@ fn fault(member: u64, bytes: u64, for_us: u64) -> Box<dyn Fault> {
         disk.full_after(Some(bytes));
         Ok(())
     };
-    let undo = move |world: &mut dyn Target| world.machine(member).member.disk().full_after(None);
+    let undo = move |world: &mut World| world.machine(member).member.disk().full_after(None);
     Timed { kind: KIND.name, member, words: format!("after {bytes}"), for_us }.damaging(None, begin, undo)
 }

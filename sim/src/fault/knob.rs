@@ -12,7 +12,7 @@
 
 use std::fmt;
 
-use super::{Fault, Kind, Target};
+use super::{Fault, Kind, World};
 use crate::knobs::Knobs;
 use crate::member::Setup;
 use crate::words::{Words, print_members};
@@ -75,7 +75,7 @@ impl Fault for MemberKnob {
         Some(self)
     }
 
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
+    fn strike(&self, world: &mut World) -> Result<(), String> {
         let knobs = world.knobs().clone();
         for member in &self.members {
             (self.apply)(world.machine(*member).member.setup_mut(), self.value, &knobs);

@@ -17,7 +17,7 @@
 use std::fmt;
 
 use super::links::{ENDLESS_US, exists};
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::machine::Files;
 use crate::random::Random;
 use crate::words::Words;
@@ -116,7 +116,7 @@ impl Fault for LeftOut {
         Some(ENDLESS_US)
     }
 
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
+    fn strike(&self, world: &mut World) -> Result<(), String> {
         exists(world, self.member)?;
         for (from, to) in self.links(&world.ids()) {
             world.network().cut(from, to);
@@ -128,7 +128,7 @@ impl Fault for LeftOut {
         Ok(())
     }
 
-    fn heal(&self, world: &mut dyn Target) {
+    fn end(&self, world: &mut World) {
         for (from, to) in self.links(&world.ids()) {
             world.network().uncut(from, to);
         }

@@ -5,7 +5,7 @@
 //! least half of the cases. Durations range over several orders of magnitude. They are whole milliseconds, so that
 //! scenario lines are easy to read.
 
-use crate::fault::{DrawContext, Target};
+use crate::fault::{DrawContext, World};
 use crate::links::Links;
 use crate::random::Random;
 use crate::words::{Words, print_time};
@@ -119,7 +119,7 @@ pub fn permille(words: &mut Words) -> Result<u64, String> {
 }
 
 /// Fails if the machine with this number is not a member of the cluster.
-pub(crate) fn exists(world: &dyn Target, member: u64) -> Result<(), String> {
+pub(crate) fn exists(world: &World, member: u64) -> Result<(), String> {
     if world.takes_part(member) || world.is_up(member) { Ok(()) } else { Err(format!("there is no member {member}")) }
 }
 

@@ -21,14 +21,13 @@ use std::fmt;
 
 use change::Change;
 
-pub(crate) use self::target::Target;
+pub use self::target::{Target, World};
 use crate::director::Step;
 use crate::disk::MemDisk;
 use crate::knobs::Knobs;
 use crate::network::Impairment;
 use crate::random::Random;
 pub use crate::words::Words;
-use crate::world::World;
 
 mod bandwidth;
 #[doc(hidden)]
@@ -71,6 +70,7 @@ pub(crate) mod misdirect;
 pub(crate) mod operator;
 pub(crate) mod partition;
 pub(crate) mod pause;
+mod pause_command;
 pub(crate) mod read_error;
 pub(crate) mod reorder;
 pub(crate) mod reset;
@@ -128,23 +128,11 @@ pub trait Fault: fmt::Display + fmt::Debug {
 
     /// Injects the fault, without any random decision. `Err` says why the fault had no effect, for example because
     /// the member is down. Such a fault appears in the trace, but is not counted.
-    fn strike(&self, world: &mut World) -> Result<(), String> {
-        self.inject(world)
-    }
+    fn strike(&self, world: &mut World) -> Result<(), String>;
 
     /// Undoes the fault. This is called when the time of the fault has passed, or earlier, when the safety phase or
     /// the liveness phase of the run ends.
-    fn end(&self, world: &mut World) {
-        self.heal(world);
-    }
-
-    /// [`Fault::strike`] of the built-in faults, which do not know the world.
-    fn inject(&self, _target: &mut dyn Target) -> Result<(), String> {
-        Err(format!("{} does not implement `Fault::strike`", self.kind()))
-    }
-
-    /// [`Fault::end`] of the built-in faults.
-    fn heal(&self, _target: &mut dyn Target) {}
+    fn end(&self, _world: &mut World) {}
 }
 
 /// The state of the cluster, on which the drawing of a fault may depend.
@@ -175,7 +163,7 @@ pub struct Kind {
 }
 
 /// Further kinds of fault, which no long run draws.
-pub const WRITTEN: &[Kind] = &[bandwidth::KIND, cut_clients::KIND, knob::KIND, operator::KIND];
+pub const WRITTEN: &[Kind] = &[bandwidth::KIND, cut_clients::KIND, knob::KIND, operator::KIND, pause_command::KIND];
 
 /// The kinds of fault, in the order in which reports and error messages list them.
 pub const KINDS: &[Kind] = &[

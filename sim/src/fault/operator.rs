@@ -32,7 +32,7 @@
 
 use std::fmt;
 
-use super::{Fault, Kind, Target};
+use super::{Fault, Kind, World};
 use crate::words::{Words, clip, print_members};
 
 pub(crate) const KIND: Kind = Kind { name: "operator", draw: |_, _| None, parse };
@@ -119,7 +119,7 @@ impl Fault for Act {
         [&self.machines[..], &self.others].concat()
     }
 
-    fn inject(&self, world: &mut dyn Target) -> Result<(), String> {
+    fn strike(&self, world: &mut World) -> Result<(), String> {
         world.operate(self)
     }
 }

@@ -19,7 +19,7 @@
 
 use super::built_in::BuiltIn;
 use super::links::{self, lasting, shuffled};
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::links::Links;
 use crate::network::{Effect, Impairment};
 use crate::random::Random;
@@ -83,7 +83,7 @@ fn fault(shape: Shape, lasts_us: u64) -> Box<dyn Fault> {
         parts.iter().for_each(|part| world.network().impair(part));
         Ok(())
     });
-    let heal = move |world: &mut dyn Target| to_mend(&world.ids()).iter().for_each(|part| world.network().mend(part));
+    let heal = move |world: &mut World| to_mend(&world.ids()).iter().for_each(|part| world.network().mend(part));
     BuiltIn { impairments: Some(Box::new(parts)), ..fault }.lasting(lasts_us, heal).boxed()
 }
 

@@ -12,7 +12,7 @@
 use super::built_in::BuiltIn;
 use super::crash::running;
 use super::links::{self, lasting};
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
@@ -28,7 +28,7 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
 }
 
 fn fault(member: u64, lasts_us: u64) -> Box<dyn Fault> {
-    let inject = move |world: &mut dyn Target| {
+    let inject = move |world: &mut World| {
         running(world, member)?;
         let until_us = world.now_us().saturating_add(lasts_us);
         let machine = world.machine(member);

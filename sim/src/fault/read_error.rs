@@ -10,7 +10,7 @@
 
 use super::crash::{down_us, for_us, pick_up};
 use super::timed::Timed;
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::disk::MemDisk;
 use crate::random::Random;
 use crate::words::Words;
@@ -31,7 +31,7 @@ fn fault(member: u64, path: &str, for_us: u64) -> Box<dyn Fault> {
     let file = path.to_owned();
     let begin = move |disk: &MemDisk| disk.read_error(&file, true).map_err(|error| format!("{file}: {error}"));
     let file = path.to_owned();
-    let undo = move |world: &mut dyn Target| {
+    let undo = move |world: &mut World| {
         world.machine(member).member.disk().read_error(&file, false).expect("clearing a read error cannot fail");
     };
     Timed { kind: KIND.name, member, words: path.to_owned(), for_us }.damaging(Some(path), begin, undo)

@@ -7,7 +7,7 @@
 use lockstep_core::member::raft::Input;
 
 use super::built_in::BuiltIn;
-use super::{Fault, Kind, Target, links};
+use super::{Fault, Kind, World, links};
 use crate::links::Links;
 use crate::network::{Effect, Impairment};
 use crate::words::print_time;
@@ -20,7 +20,7 @@ pub(crate) const KIND: Kind = Kind {
 
 fn fault(lasts_us: u64) -> Box<dyn Fault> {
     let pairs = |ids: &[u64]| Links::between(ids, ids).pairs(ids);
-    let inject = move |world: &mut dyn Target| {
+    let inject = move |world: &mut World| {
         for (from, to) in pairs(&world.ids()) {
             world.network().impair(&Impairment::Link(from, to, Effect::Cut));
             let member = &mut world.machine(to).member;
@@ -30,7 +30,7 @@ fn fault(lasts_us: u64) -> Box<dyn Fault> {
         }
         Ok(())
     };
-    let heal = move |world: &mut dyn Target| {
+    let heal = move |world: &mut World| {
         for (from, to) in pairs(&world.ids()) {
             world.network().mend(&Impairment::Link(from, to, Effect::Cut));
         }

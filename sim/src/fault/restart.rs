@@ -13,7 +13,7 @@
 use super::built_in::BuiltIn;
 use super::crash::running;
 use super::links::{self, time_after};
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
@@ -33,7 +33,7 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
 }
 
 fn fault(member: u64, down_us: u64, suffix: &str) -> Box<dyn Fault> {
-    let inject = move |world: &mut dyn Target| {
+    let inject = move |world: &mut World| {
         running(world, member)?;
         if world.machine(member).paused_until_us > world.now_us() {
             return Err(format!("member {member} is paused"));

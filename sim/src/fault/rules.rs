@@ -20,7 +20,7 @@
 use lockstep_proto::raftpb::MessageType;
 
 use super::links::{self, lasting, print_lasting, time_after};
-use super::{DrawContext, Fault, Kind, Target, timed_links};
+use super::{DrawContext, Fault, Kind, World, timed_links};
 use crate::links::Links;
 use crate::network::{Act, Impairment, Rule};
 use crate::random::Random;
@@ -40,7 +40,7 @@ pub(super) fn fault(rule: Rule, lasts_us: u64) -> Box<dyn Fault> {
     };
     let (part, words) = (Impairment::Rule(rule.clone()), format!("{} {which}{}", rule.links, print_lasting(lasts_us)));
     let fault = timed_links::impairing(kind.name, rule.links.clone(), words, move |_, _| vec![part.clone()]);
-    let heal = move |world: &mut dyn Target| {
+    let heal = move |world: &mut World| {
         world.network().remove_rule(&rule);
         if !matches!(rule.act, Act::DropLarge { .. }) {
             world.release_held();

@@ -9,7 +9,7 @@
 
 use super::crash::{down_us, for_us, pick_up};
 use super::timed::Timed;
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
@@ -29,11 +29,11 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
 }
 
 fn fault(member: u64, by_us: u64, for_us: u64) -> Box<dyn Fault> {
-    let begin = move |world: &mut dyn Target| {
+    let begin = move |world: &mut World| {
         let machine = world.machine(member);
         machine.extra_fsync_us = machine.extra_fsync_us.checked_add(by_us).ok_or("it is slow enough")?;
         Ok(())
     };
-    let undo = move |world: &mut dyn Target| world.machine(member).extra_fsync_us -= by_us;
+    let undo = move |world: &mut World| world.machine(member).extra_fsync_us -= by_us;
     Timed { kind: KIND.name, member, words: format!("by {}", print_time(by_us)), for_us }.boxed(begin, undo)
 }

@@ -11,7 +11,7 @@
 
 use super::links::{self, lasting, time_after};
 use super::timed::Timed;
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
@@ -33,10 +33,10 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
 }
 
 fn fault(member: u64, longer_us: u64, for_us: u64) -> Box<dyn Fault> {
-    let begin = move |world: &mut dyn Target| {
+    let begin = move |world: &mut World| {
         world.machine(member).slow_start_us += longer_us;
         Ok(())
     };
-    let undo = move |world: &mut dyn Target| world.machine(member).slow_start_us -= longer_us;
+    let undo = move |world: &mut World| world.machine(member).slow_start_us -= longer_us;
     Timed { kind: KIND.name, member, words: format!("by {}", print_time(longer_us)), for_us }.boxed(begin, undo)
 }

@@ -8,22 +8,30 @@ use crate::knobs::Knobs;
 use crate::machine::{Files, Machine};
 use crate::network::Network;
 
-/// The cluster as a fault sees it: without clients, checkers or the queue of events. The world's functions of the same
-/// names say what each does.
+/// The cluster as a fault sees it: without clients, checkers or the queue of events.
+pub type World = dyn Target;
+
+/// The methods of a [`World`].
 pub trait Target {
     fn now_us(&self) -> u64;
     fn knobs(&self) -> &Knobs;
     fn ids(&self) -> Vec<u64>;
+    /// All members that believe they lead, ordered by term.
     fn leaders(&self) -> Vec<u64>;
-    /// Also true for a member that repairs itself before its boot.
+    /// Whether this member runs, or repairs itself before its boot.
     fn is_up(&self, id: u64) -> bool;
+    /// Whether this machine is used by a member that was neither removed nor lost. The member may be down.
     fn takes_part(&self, id: u64) -> bool;
 
     // Machines and their processes.
     fn machine(&mut self, id: u64) -> &mut Machine;
     fn wake(&mut self, id: u64);
     fn crash(&mut self, id: u64, loss: Loss, down_us: u64);
+    /// Plans a power cut: `operations` more disk operations that change data succeed, and the power fails during the
+    /// one after them. If there are too few operations, the power fails after 300 ms.
     fn crash_after(&mut self, id: u64, operations: u64, loss: Loss, down_us: u64);
+    /// Sets what the next power cut loses, and how long the machine is down afterwards. The caller must also tell
+    /// the machine's disk at which operation the power fails.
     fn plan_power_cut(&mut self, id: u64, loss: Loss, down_us: u64);
     fn stop(&mut self, id: u64, down_us: u64);
     fn wipe(&mut self, id: u64, down_us: u64);
@@ -41,6 +49,7 @@ pub trait Target {
 
     // Connections.
     fn network(&mut self) -> &mut Network;
+    /// Delivers messages that the network no longer holds back.
     fn release_held(&mut self);
     fn drop_client_connections(&mut self, id: u64);
     fn bucket_troubles(&mut self) -> &mut Vec<(u64, Trouble)>;
@@ -48,5 +57,7 @@ pub trait Target {
     // The operator.
     fn change_membership(&mut self, by: u64, change: Change);
     fn operate(&mut self, act: &Act) -> Result<(), String>;
+    /// Runs the drill with a copy of this member's disk. Returns an error if the member's current state does not
+    /// allow a drill. If the drill itself goes wrong, the simulated run fails.
     fn force_new_cluster(&mut self, id: u64) -> Result<(), String>;
 }

@@ -4,7 +4,7 @@ use lockstep_core::member::boot::STORE_PATH;
 
 use super::built_in::BuiltIn;
 use super::links::exists;
-use super::{Fault, Target};
+use super::{Fault, World};
 use crate::clock::Clock;
 use crate::disk::MemDisk;
 use crate::words::print_time;
@@ -24,12 +24,12 @@ impl Timed {
     /// An error of `begin` says why the fault is not possible; `undo` is then not called.
     pub(super) fn boxed(
         self,
-        begin: impl Fn(&mut dyn Target) -> Result<(), String> + 'static,
-        undo: impl Fn(&mut dyn Target) + 'static,
+        begin: impl Fn(&mut World) -> Result<(), String> + 'static,
+        undo: impl Fn(&mut World) + 'static,
     ) -> Box<dyn Fault> {
         let Timed { kind, member, words, for_us } = self;
         let words = format!("{member} {words} for {}", print_time(for_us));
-        let inject = move |world: &mut dyn Target| exists(world, member).and_then(|()| begin(world));
+        let inject = move |world: &mut World| exists(world, member).and_then(|()| begin(world));
         BuiltIn::new(kind, vec![member], words, inject).lasting(for_us, undo).boxed()
     }
 
@@ -39,12 +39,12 @@ impl Timed {
         self,
         path: Option<&str>,
         begin: impl Fn(&MemDisk) -> Result<(), String> + 'static,
-        undo: impl Fn(&mut dyn Target) + 'static,
+        undo: impl Fn(&mut World) + 'static,
     ) -> Box<dyn Fault> {
         let (member, harms) = (self.member, HARMS.contains(&self.kind));
         let harms_store = harms && path.is_none_or(|path| !path.ends_with(".seg"));
         let harms_log = harms && path != Some(STORE_PATH);
-        let begin = move |world: &mut dyn Target| {
+        let begin = move |world: &mut World| {
             let machine = world.machine(member);
             begin(machine.member.disk())?;
             machine.damaged += 1;
@@ -61,11 +61,11 @@ impl Timed {
     /// Changes the member's clock by `amount`, and at the end by its opposite.
     pub(super) fn of_clock(self, change: fn(&mut Clock, u64, i64), amount: i64) -> Box<dyn Fault> {
         let member = self.member;
-        let change = move |world: &mut dyn Target, amount| {
+        let change = move |world: &mut World, amount| {
             let now_us = world.now_us();
             change(&mut world.machine(member).clock, now_us, amount);
         };
-        let begin = move |world: &mut dyn Target| {
+        let begin = move |world: &mut World| {
             change(world, amount);
             Ok(())
         };

@@ -5,7 +5,7 @@ use lockstep_core::member::raft::Input;
 
 use super::built_in::BuiltIn;
 use super::links::{duration_us, lasting};
-use super::{DrawContext, Fault, Target};
+use super::{DrawContext, Fault, World};
 use crate::links::Links;
 use crate::network::{Effect, Impairment, Window};
 use crate::random::Random;
@@ -57,7 +57,7 @@ fn fault(links: Links, effect: Effect, lasts_us: u64) -> Box<dyn Fault> {
     let fault = impairing(kind.name, links.clone(), words, move |links, ids| {
         links.pairs(ids).into_iter().map(|(from, to)| Impairment::Link(from, to, effect)).collect()
     });
-    let heal = move |world: &mut dyn Target| {
+    let heal = move |world: &mut World| {
         for (from, to) in links.pairs(&world.ids()) {
             if !matches!(effect, Effect::HalfOpen) {
                 world.network().mend(&Impairment::Link(from, to, effect));

@@ -8,7 +8,7 @@
 use super::built_in::BuiltIn;
 use super::crash::running;
 use super::links::{self, exists};
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::random::Random;
 use crate::words::Words;
 
@@ -29,7 +29,7 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
 }
 
 fn fault(member: u64, sponsor: u64) -> Box<dyn Fault> {
-    let inject = move |world: &mut dyn Target| {
+    let inject = move |world: &mut World| {
         exists(world, member)?;
         running(world, sponsor)?;
         if world.knobs().auto_rejoin == 0 {

@@ -15,7 +15,7 @@
 
 use super::built_in::BuiltIn;
 use super::links::{self, exists};
-use super::{DrawContext, Fault, Kind, Target};
+use super::{DrawContext, Fault, Kind, World};
 use crate::random::Random;
 use crate::words::{Words, print_time};
 
@@ -43,7 +43,7 @@ fn parse(words: &mut Words) -> Result<Box<dyn Fault>, String> {
 }
 
 fn fault(member: u64, starts_first: bool, starts_twice: bool, down_us: u64) -> Box<dyn Fault> {
-    let inject = move |world: &mut dyn Target| {
+    let inject = move |world: &mut World| {
         exists(world, member)?;
         if world.machine(member).damaged > 0 {
             return Err(format!("the disk of member {member} has another fault"));
@@ -56,7 +56,7 @@ fn fault(member: u64, starts_first: bool, starts_twice: bool, down_us: u64) -> B
         }
         Ok(())
     };
-    let heal = Box::new(move |world: &mut dyn Target| {
+    let heal = Box::new(move |world: &mut World| {
         if world.machine(member).member.is_up() {
             world.stop(member, 0);
         }

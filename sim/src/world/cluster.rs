@@ -17,7 +17,7 @@ use lockstep_core::member::repair::Part;
 use lockstep_proto::raftpb::{ConfChange, Entry, EntryType};
 use prost::Message;
 
-use super::World;
+use super::Simulation;
 use super::events::What;
 use super::site::{Failure, Site};
 use crate::check::Seen;
@@ -168,7 +168,7 @@ impl Site {
     }
 }
 
-impl World {
+impl Simulation {
     /// Proposes a membership change at the member `by`. A proposal that fails is not repeated.
     pub(crate) fn change_membership(&mut self, by: u64, change: Change) {
         let mut request = change.request();

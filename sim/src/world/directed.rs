@@ -2,12 +2,12 @@
 
 use lockstep_core::member::raft::Input;
 
-use super::World;
+use super::Simulation;
 use super::events::What;
 use super::site::{Failure, Site};
 use crate::director::Order;
 
-impl World {
+impl Simulation {
     /// Schedules the director's next turn, unless an earlier one is scheduled.
     pub(super) fn wake_director(&mut self) {
         let due_us = self.site.director.wake_us().map(|due_us| due_us.max(self.site.now_us));

@@ -16,7 +16,7 @@ use prost::Message as _;
 use super::events::{Class, Happening, What};
 use super::process::{self, OPERATOR_US};
 use super::site::{Failure, Phase, Site};
-use super::{World, audit, drawing, relays, transport, v2};
+use super::{Simulation, audit, drawing, relays, transport, v2};
 use crate::check::Seen;
 use crate::choices::{Point, Stage};
 use crate::disk::Loss;
@@ -31,7 +31,7 @@ fn took(ok: bool) -> &'static str {
     if ok { "taken" } else { "refused" }
 }
 
-impl World {
+impl Simulation {
     pub(super) fn happen_to(&mut self, id: u64, boot: u64, what: What) -> Result<(), Failure> {
         let now_us = self.site.now_us;
         if let What::Start = what {

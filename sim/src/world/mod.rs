@@ -87,6 +87,7 @@ use crate::check::{self, Checker, Seen};
 use crate::choices::{Choices, ElectionDice, Point};
 use crate::director::{self, Director};
 use crate::facts::Fact;
+pub use crate::fault::World;
 use crate::fault::{self, wipe};
 use crate::knobs::Knobs;
 use crate::limits::Met;
@@ -132,15 +133,15 @@ pub fn run(script: Script, options: Options) -> Report {
 
 /// Like [`run`], with your own parts. The result also has the figures of availability.
 pub fn run_with(script: Script, options: Options, plugins: Plugins) -> Run {
-    let mut world = World::with_plugins(script, options, plugins);
+    let mut world = Simulation::new(script, options, plugins);
     while world.next_time_us().is_some() {
         world.step();
     }
     world.into_run()
 }
 
-/// A simulated cluster and the state of its run.
-pub struct World {
+/// The event loop: a simulated cluster and the state of its run.
+pub(crate) struct Simulation {
     site: Site,
     seed: Option<u64>,
     options: Options,
@@ -170,12 +171,8 @@ pub struct World {
     own: Kinds,
 }
 
-impl World {
-    pub fn new(script: Script, options: Options) -> World {
-        World::with_plugins(script, options, Plugins::default())
-    }
-
-    pub(crate) fn with_plugins(script: Script, options: Options, plugins: Plugins) -> World {
+impl Simulation {
+    pub(crate) fn new(script: Script, options: Options, plugins: Plugins) -> Simulation {
         let mut acts = Vec::new();
         let (seed, knobs, scenario) = match script {
             Script::Seed { seed, mut knobs } if knobs.faults.contains(fault::operator::KIND.name) => {
@@ -253,7 +250,7 @@ impl World {
             forwarded: 0,
             knobs,
         };
-        let mut world = World {
+        let mut world = Simulation {
             seed,
             expect,
             head,
@@ -299,7 +296,7 @@ impl World {
     }
 
     /// Executes the next event. A panic of the product counts as a failure like any other.
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         let Some(((time_us, ..), happening)) = self.site.events.pop_first() else { return };
         (self.site.now_us, self.site.network.now_us) = (time_us, time_us);
         self.site.counted.events += 1;
@@ -319,16 +316,11 @@ impl World {
         self.wake_director();
     }
 
-    /// Checks the final state, and returns the report.
-    pub fn finish(self) -> Report {
-        self.into_run().report
-    }
-
-    /// Like [`World::finish`], with the figures.
+    /// Checks the final state, and returns the report with the figures.
     pub(crate) fn into_run(mut self) -> Run {
         if !self.site.has_failed() {
             self.site.now_us = self.site.end_us;
-            self.guarded(World::check_the_end);
+            self.guarded(Simulation::check_the_end);
         }
         self.traps.collect(&mut self.site, 0);
         let figures = self.site.director.meter.figures();
@@ -434,7 +426,7 @@ impl World {
         if member != 0 {
             return self.happen_unless_stalled(member, boot, what);
         }
-        let World { site, clients, .. } = self;
+        let Simulation { site, clients, .. } = self;
         match what {
             What::Ask { client } => self.ask(client)?,
             What::Play { client, member, operation } => self.play(client, member, operation)?,
@@ -472,7 +464,7 @@ impl World {
         Ok(())
     }
 
-    fn guarded(&mut self, what: impl FnOnce(&mut World) -> Result<(), Failure>) {
+    fn guarded(&mut self, what: impl FnOnce(&mut Simulation) -> Result<(), Failure>) {
         marks::count(true);
         tunable::draw(self.site.knobs.sizes_seed);
         let outcome = catch_unwind(AssertUnwindSafe(|| what(self))).unwrap_or_else(|panic| {

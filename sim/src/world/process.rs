@@ -2,7 +2,7 @@
 
 use super::events::What;
 use super::site::{Failure, Site};
-use super::{World, drawing, guard, transport, v2};
+use super::{Simulation, drawing, guard, transport, v2};
 use crate::check::Seen;
 use crate::choices::Point;
 use crate::disk::Loss;
@@ -17,9 +17,9 @@ const FUSE_US: u64 = 300_000;
 /// The delay before a stopped process is started again, once no fault keeps it down any more.
 pub(super) const OPERATOR_US: u64 = 100_000;
 
-impl World {
+impl Simulation {
     /// The power fails now, and is back after `down_us`. If nothing is lost, only the process was killed.
-    pub fn crash(&mut self, id: u64, loss: Loss, down_us: u64) {
+    pub(super) fn crash(&mut self, id: u64, loss: Loss, down_us: u64) {
         self.site.say(&format!("{id:x} crashes, {}, back in {}", loss_name(loss), print_time(down_us)));
         self.site.machine(id).patient = None;
         let machine = self.site.machines.get_mut(&id).expect("a member of this world");
@@ -41,7 +41,7 @@ impl World {
     }
 
     /// SIGTERM: the process ends, and no written data is lost.
-    pub fn stop(&mut self, id: u64, down_us: u64) {
+    pub(super) fn stop(&mut self, id: u64, down_us: u64) {
         self.site.say(&format!("{id:x} stops, back in {}", print_time(down_us)));
         self.site.machine(id).member.kill();
         self.ended(id, "stop");

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use super::events::What;
 use super::site::{Failure, Phase, Site};
 use super::traps::TRAP_KINDS;
-use super::{World, drawing, episode, health, operator, plot, process, wiped};
+use super::{Simulation, drawing, episode, health, operator, plot, process, wiped};
 use crate::check::Seen;
 use crate::fault::budget::{Budget, Standing};
 use crate::fault::change::REPLICA;
@@ -56,7 +56,7 @@ impl FaultSchedule {
     }
 }
 
-impl World {
+impl Simulation {
     pub(crate) fn put_out(&mut self, id: u64, dead: bool) {
         self.site.out.insert(id, dead);
         if dead && fault::Target::is_up(self, id) {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::World;
+use super::Simulation;
 use super::events::What;
 use super::site::{Failure, Site};
 use crate::choices::Stage;
@@ -36,7 +36,7 @@ impl Stalls {
     }
 }
 
-impl World {
+impl Simulation {
     /// Executes an event of a member, unless it has to wait for a stalled disk.
     pub(super) fn happen_unless_stalled(&mut self, id: u64, boot: u64, what: What) -> Result<(), Failure> {
         if !self.site.stalls.affects(id) {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lockstep_core::member::membership::Membership;
 use lockstep_core::member::repair::Part;
 
-use super::World;
+use super::Simulation;
 use super::events::What;
 use super::site::{Phase, Site};
 use crate::check::Seen;
@@ -84,7 +84,7 @@ impl Site {
     }
 }
 
-impl World {
+impl Simulation {
     /// Replaces a member's disk by an empty one, and starts the member after `down_us`.
     pub(super) fn wipe(&mut self, id: u64, down_us: u64) {
         self.site.say(&format!("{id:x} loses its data directory"));

@@ -14,12 +14,12 @@ use crate::history::{Operation, Outcome};
 use crate::ops::{LeaseOp, LockOp, UserOp, WatchOp};
 use crate::world::events::What;
 use crate::world::site::{Failure, Phase, Site};
-use crate::world::{World, drawing, v2};
+use crate::world::{Simulation, drawing, v2};
 use crate::{member, notation, scenario};
 
 const SERVER_TIMEOUT_MS: u64 = 7_000;
 
-impl World {
+impl Simulation {
     /// Draws the next operation of an idle client, or takes a failed one that is to be retried, and sends it.
     pub(in crate::world) fn ask(&mut self, client: u64) -> Result<(), Failure> {
         if self.site.clients_rest() {
@@ -108,7 +108,7 @@ impl World {
 
     /// The request of this client has reached its member.
     fn serve(&mut self, client: u64) -> Result<(), Failure> {
-        let World { site, clients, .. } = self;
+        let Simulation { site, clients, .. } = self;
         let pending = clients.pending.get_mut(&client).expect("the client waits");
         let Pending { number, member, by, .. } = *pending;
         let (operation, timeout_ms) = (pending.operation.clone(), patience_ms(site));

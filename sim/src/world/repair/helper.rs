@@ -19,7 +19,7 @@ use crate::machine::Place;
 use crate::scenario::MOST_MEMBERS;
 use crate::world::events::What;
 use crate::world::site::Phase;
-use crate::world::{World, transport};
+use crate::world::{Simulation, transport};
 
 /// After the safety phase, the limit on the rate of repairs sees this much more time. No run is long enough for it.
 const HOUR_MS: u64 = 3_600_000;
@@ -36,7 +36,7 @@ pub(super) struct Hearing {
     change: Option<reconfigure::Change>,
 }
 
-impl World {
+impl Simulation {
     /// A second process with the flags of a member, and an empty directory, applies at `sponsor`.
     pub(in crate::world) fn start_twin(&mut self, member: u64, sponsor: u64) {
         let twin = self.setup(member).applicant;

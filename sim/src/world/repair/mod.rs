@@ -37,7 +37,7 @@ use lockstep_core::member::repair::helper::{Declined, Helper, later};
 use lockstep_core::member::repair::{Flags, Part};
 
 pub(super) use self::running::Chore;
-use super::World;
+use super::Simulation;
 use super::events::What;
 use super::process::OPERATOR_US;
 use super::site::{Failure, Site};
@@ -86,7 +86,7 @@ impl Repairs {
     }
 }
 
-impl World {
+impl Simulation {
     /// A fault ends that has flipped these bits, by offset and mask. Returns whether they stay, because the member can
     /// repair their file. If it has not noticed them, it is restarted.
     pub(super) fn leave_damage(&mut self, id: u64, path: &str, flips: &[(u64, u8)]) -> bool {

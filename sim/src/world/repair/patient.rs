@@ -23,7 +23,7 @@ use crate::machine::Place::{Awaited, Gone, Lost, Member, Wiped};
 use crate::world::events::What;
 use crate::world::process::{OPERATOR_US, put_out_fuse};
 use crate::world::site::{Failure, Site};
-use crate::world::{World, guard, transport};
+use crate::world::{Simulation, guard, transport};
 
 /// A power cut is planned for one in so many changes of the disk, within so many operations.
 const CUT_EVERY: u64 = 3;
@@ -38,7 +38,7 @@ pub(in crate::world) enum News {
     Store { peer: u64, term: u64, body: Vec<u8> },
 }
 
-impl World {
+impl Simulation {
     /// What a process does before its boot. Returns whether it may boot now.
     pub(in crate::world) fn prepare_boot(&mut self, id: u64) -> bool {
         let (flags, files) = (self.site.repair_flags(), self.site.files_of(id));

@@ -17,7 +17,7 @@ use lockstep_core::sometimes;
 use super::{POLL_US, demand};
 use crate::facts::{Fact, RepairFact};
 use crate::fault::change::{self, Change};
-use crate::world::World;
+use crate::world::Simulation;
 use crate::world::events::What;
 use crate::world::site::Site;
 
@@ -44,7 +44,7 @@ pub(in crate::world) enum Chore {
     Ask(Box<Member>, Question, u64),
 }
 
-impl World {
+impl Simulation {
     pub(in crate::world) fn start_chores(&mut self, id: u64) {
         let flags = self.site.repair_flags();
         self.repairs.helpers.insert(id, Helper::new(id, flags));

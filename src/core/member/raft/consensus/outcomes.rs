@@ -9,7 +9,7 @@
 //! * This member has seen each committed entry since. A snapshot hides them.
 //!
 //! A proposal can also be lost with a connection, while its leader stays. It is then sent again with its first stamp,
-//! which that leader accepts only once. `tests/model/` checks these rules exhaustively.
+//! which that leader accepts only once.
 
 use std::collections::BTreeMap;
 
