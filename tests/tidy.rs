@@ -101,6 +101,11 @@ const ORDERS: &[(&str, &[&str])] = &[
         "bucket", "network", "choices", "knobs", "workload", "timeline", "history ops", "links", "words", "notation", "disk",
         "clock", "limits", "health", "trace", "profiler", "random", "marks",
     ]),
+    ("lab", &[
+        "main", "chaos", "gallery", "args", "play", "action", "command", "client", "watch", "relay", "client_relay",
+        "expiries", "caller", "cluster", "grpc", "lab", "member", "wire", "judge", "application", "record", "security",
+        "setup", "cancellations", "keeper", "output", "process", "disk", "jobs",
+    ]),
 ];
 
 /// For each of these crates, the only directory whose code may use it.

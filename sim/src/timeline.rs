@@ -16,6 +16,8 @@ pub struct Timeline {
     pub messages: Vec<Arrow>,
     pub faults: Vec<Bar>,
     pub operations: Vec<Span>,
+    /// What the command of a real run has done; `None` without a command.
+    pub deeds: Option<Vec<Deed>>,
     /// When the liveness phase began; `None` if the run ended before that.
     pub core_us: Option<u64>,
     /// When the final phase began; `None` if the run ended before that.
@@ -82,6 +84,18 @@ pub struct Span {
     pub outcome: Option<Outcome>,
     /// When the client received the outcome, or stopped waiting for it.
     pub told_us: Option<u64>,
+    pub line: u64,
+}
+
+/// A write or a lease of an application.
+#[derive(Clone, Debug)]
+pub struct Deed {
+    pub lane: &'static str,
+    pub text: String,
+    /// The member that has shown it first.
+    pub member: u64,
+    pub from_us: u64,
+    pub to_us: u64,
     pub line: u64,
 }
 

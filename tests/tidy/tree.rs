@@ -10,6 +10,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
     ("lockstep_proxy", "src/proxy/", &["proxy"]),
     ("lockstep_ctl", "src/ctl/", &["ctl"]),
     ("lockstep_sim", "sim/src/", &["sim"]),
+    ("lockstep_lab", "sim/lab/src/", &["lab"]),
 ];
 
 /// The files of the repository.

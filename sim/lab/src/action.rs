@@ -19,10 +19,13 @@ use lockstep_sim::scenario::{Scenario, What};
 use lockstep_sim::words::parse_time_us;
 use tokio::time::sleep;
 
+use crate::client;
 use crate::cluster::Change;
 use crate::disk::{Calls, Slowness};
-use crate::play::Lab;
+use crate::lab::Lab;
 
+/// The client that compacts.
+const OPERATOR: u64 = 0;
 /// The knobs that have the same meaning for real members.
 const KNOBS: &str = "spares clients safety_ms core_ms rest_ms heartbeat_ms election_ms pre_vote delay_us late_permille \
                      late_most_us request_timeout_ms strict_reconfig publish replay_seed draw_seed early_election \
@@ -36,6 +39,7 @@ enum Action {
         down_us: u64,
     },
     Pause,
+    PauseCommand,
     Wipe {
         down_us: u64,
     },
@@ -56,6 +60,7 @@ enum Action {
     },
     MoveLeader,
     Defragment,
+    Compact,
     Knob(MemberKnob),
 }
 
@@ -151,6 +156,7 @@ impl Action {
             ["kill", _, "for", down] => Action::End { signal: libc::SIGKILL, down_us: time(down) },
             ["restart", _, "for", down, ..] => Action::End { signal: libc::SIGTERM, down_us: time(down) },
             ["pause", ..] => Action::Pause,
+            ["pause-command", ..] => Action::PauseCommand,
             ["wipe", _, "for", down] => Action::Wipe { down_us: time(down) },
             ["rot-wal" | "rot-store", _, path, ref bits @ .., "for", _] => {
                 damage(path, bits.chunks(3).map(|words| (id(words[0]), 1 << id(words[2]))).collect())?
@@ -172,6 +178,7 @@ impl Action {
             ["remove", member, "by", by] => change(Change::Remove, member, by),
             ["move-leader", _] => Action::MoveLeader,
             ["defragment", _] => Action::Defragment,
+            ["compact", _] => Action::Compact,
             _ if line.starts_with("crash") => return Err("the page cache would survive; use `kill`"),
             _ => return Err("only the simulator has this fault"),
         })
@@ -255,6 +262,12 @@ async fn carry_out(lab: &Rc<Lab>, fault: &dyn Fault) -> Result<(), String> {
             wait(lasts_us).await;
             process.pause(-1);
         }
+        Action::PauseCommand if lab.setup.command.run.is_none() => return Err("there is no --run".to_owned()),
+        Action::PauseCommand => {
+            lab.command_pauses.update(|pauses| pauses + 1);
+            wait(lasts_us).await;
+            lab.command_pauses.update(|pauses| pauses - 1);
+        }
         Action::Disk(slowness) => {
             members().for_each(|member| member.disk.slow_down(slowness));
             wait(lasts_us).await;
@@ -271,6 +284,10 @@ async fn carry_out(lab: &Rc<Lab>, fault: &dyn Fault) -> Result<(), String> {
         Action::MoveLeader => {
             let leader = lab.record().director.meter.leader();
             lab.move_leader(leader, named[0]).await?;
+        }
+        Action::Compact => {
+            let revision = lab.record().witnessed();
+            client::ask(lab.clone(), OPERATOR, named[0], Operation::Compact { revision }).await;
         }
         Action::Defragment => lab.admin(named[0], "Maintenance/Defragment", DefragmentRequest::default()).await?,
     }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 
-use crate::play::Lab;
+use crate::lab::Lab;
 
 pub(crate) struct Caller {
     /// The caller's port, and the relay's.

@@ -9,9 +9,11 @@ use lockstep_sim::random::{Purpose, Random};
 use lockstep_sim::report::Verdict;
 use lockstep_sim::scenario::Scenario;
 
+use crate::args::{Args, print, verdict};
 use crate::command::CANNOT_START;
 use crate::record::LAGGED;
-use crate::{Args, Setup, jobs, play, verdict};
+use crate::setup::Setup;
+use crate::{jobs, play};
 
 const UNTIL_MS: u64 = 20_000;
 /// With this flag, a lockstepd that was away needs a snapshot. An etcd still keeps 5,000 entries.
@@ -43,7 +45,7 @@ const FAULTS: &[&str] = &[
     "after MsgVote kill receiver",
     "when leader changes isolate leader",
 ];
-/// The faults for an application. They come one at a time, and last long enough for its leases to end.
+/// The faults for an application. They last long enough for its leases to end.
 const COMMAND_FAULTS: &[&str] = &[
     "kill $",
     "restart $",
@@ -54,6 +56,8 @@ const COMMAND_FAULTS: &[&str] = &[
     "one-way *->$",
     "cut-clients $",
     "cut-clients 1,2,3",
+    "pause-command",
+    "pause-command",
     "full $ after 0",
     "stall $ disk",
     "slow-disk $ by 200ms",
@@ -107,7 +111,8 @@ pub(crate) fn run(args: &Args, seeds: Seeds) -> Result<bool, String> {
         clear_bar();
         args.report(Some(seed), &played, |out| {
             let (faults, operations) = (run.report.faults.values().sum::<u64>(), run.report.acknowledged);
-            let counts = format!("{faults} faults, {operations} operations, {} snapshots", played.snapshots());
+            let others = || format!("{operations} operations, {} snapshots", played.snapshots());
+            let counts = format!("{faults} faults, {}", played.tested.map_or_else(others, |tested| tested.to_string()));
             writeln!(out, "seed {seed}{options}: {counts}, {}", verdict(run))?;
             let matters = |note: &&String| word != "ok" && note.contains(LAGGED) || note.contains("the command");
             run.report.notes.iter().filter(matters).try_for_each(|note| writeln!(out, "            {note}"))?;
@@ -118,7 +123,7 @@ pub(crate) fn run(args: &Args, seeds: Seeds) -> Result<bool, String> {
     let [passed, failed, unknown] =
         ["ok", "fail", "unknown"].map(|word| verdicts.iter().filter(|it| **it == word).count());
     if !args.json && !args.csv {
-        crate::print(|out| {
+        print(|out| {
             writeln!(out, "seeds       {}: {passed} passed, {failed} failed, {unknown} unknown", verdicts.len())
         })?;
     }
@@ -136,15 +141,22 @@ fn draw_for_command(seed: u64) -> String {
         let member = random.pick(&["leader", "leader", "follower", "follower2"]);
         let order = random.pick(&["leader,followers", "followers,leader"]);
         let lasts_ms = random.between(1_000, 12_000).min(COMMAND_UNTIL_MS - 2_000 - at_ms);
-        let (fault, lasts_ms) = match random.below(8) {
+        let (fault, lasts_ms) = match random.below(10) {
             0 if at_ms + 9_000 < COMMAND_UNTIL_MS => (format!("rolling-restart {order} down 500ms up 2500ms"), 9_000),
             1 => (format!("{} {member}", if *member == "leader" { "defragment" } else { "move-leader" }), 0),
+            2..=4 if at_ms + 7_000 < COMMAND_UNTIL_MS => (fall_behind(random.between(1, 3), at_ms), 5_000),
             _ => (format!("{} for {lasts_ms}ms", random.pick(COMMAND_FAULTS).replace('$', member)), lasts_ms),
         };
         text += &format!("{at_ms}ms {fault}\n");
         at_ms += lasts_ms + random.between(500, 2_500);
     }
     text
+}
+
+/// A member misses writes, the others compact them, and then the watches of that member lose their connections.
+fn fall_behind(member: u64, at_ms: u64) -> String {
+    let (other, compacts_ms, ends_ms) = (member % 3 + 1, at_ms + 3_500, at_ms + 4_000);
+    format!("isolate {member} for 5s\n{compacts_ms}ms compact {other}\n{ends_ms}ms kill {member} for 500ms")
 }
 
 fn draw(seed: u64, can_repair: bool, has_replica: bool) -> String {

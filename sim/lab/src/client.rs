@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use crate::grpc::USER;
-use crate::play::{Lab, POLL};
+use crate::lab::{Lab, POLL};
 use crate::watch;
 
 const SENT: Outcome = Outcome::Answer { revision: 0, answer: OpAnswer::Sent };

@@ -1,6 +1,6 @@
 //! The relay before a member's client port, through which the command of `--run` suffers `cut-clients`.
 //!
-//! It passes bytes on without reading them. During a cut it holds them back, as a firewall that drops packets does.
+//! It passes bytes on unchanged. During a cut it holds them back, as a firewall that drops packets does.
 //! While the member is down, the relay does not listen, because clients treat a refused connection in their own way.
 
 use std::io;
@@ -14,21 +14,9 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::Member;
-use crate::play::{Lab, POLL};
-
-pub(crate) struct ClientRelay {
-    pub address: SocketAddr,
-    member: SocketAddr,
-    _port: TcpSocket,
-}
-
-impl ClientRelay {
-    pub(crate) fn to(member: SocketAddr) -> io::Result<ClientRelay> {
-        let (address, _port) = port::reserve()?;
-        Ok(ClientRelay { address, member, _port })
-    }
-}
+use crate::cancellations::Cancellations;
+use crate::lab::{Lab, POLL};
+use crate::member::Member;
 
 pub(crate) async fn serve(lab: Rc<Lab>, number: u64) {
     let member = lab.member(number);
@@ -58,17 +46,29 @@ async fn connection(lab: Rc<Lab>, number: u64, mut client: TcpStream, to: Socket
     server.set_nodelay(true)?;
     let (from_client, to_client) = client.split();
     let (from_server, to_server) = server.split();
-    tokio::try_join!(copy(member, from_client, to_server), copy(member, from_server, to_client)).map(drop)
+    let mut cancellations = lab.tls.is_none().then(Cancellations::default);
+    let count =
+        |bytes: &[u8]| lab.record().watches_cancelled(number, cancellations.as_mut().map_or(0, |it| it.count(bytes)));
+    tokio::try_join!(copy(member, from_client, to_server, |_| {}), copy(member, from_server, to_client, count))
+        .map(drop)
 }
 
-async fn copy(member: &Member, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+async fn copy(
+    member: &Member,
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    mut see: impl FnMut(&[u8]),
+) -> io::Result<()> {
     let mut buffer = vec![0; 16 << 10];
     loop {
         let read = from.read(&mut buffer).await;
         until_open(member).await;
         match read? {
             0 => return to.shutdown().await,
-            length => to.write_all(&buffer[..length]).await?,
+            length => {
+                see(&buffer[..length]);
+                to.write_all(&buffer[..length]).await?;
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The members: their ports, flags and processes, and changes of the membership.
+//! The members: their flags and processes, and changes of the membership.
 
 use std::cell::{Cell, RefCell};
 use std::fs::File;
@@ -11,7 +11,7 @@ use std::rc::Rc;
 use lockstep_host::net::port;
 use lockstep_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberRemoveRequest,
-    MoveLeaderRequest, StatusRequest, StatusResponse,
+    MoveLeaderRequest, RangeRequest, StatusRequest, StatusResponse,
 };
 use lockstep_sim::check::Seen;
 use lockstep_sim::fault::knob::MemberKnob;
@@ -19,54 +19,9 @@ use lockstep_sim::health::{Condition, Health, LinkState};
 use lockstep_sim::knobs::Knobs;
 use tokio::net::{TcpListener, TcpSocket};
 
-use crate::Setup;
-use crate::client_relay::ClientRelay;
-use crate::disk::Disk;
-use crate::grpc::Connection;
-use crate::play::Lab;
+use crate::lab::Lab;
+use crate::member::{Member, Place};
 use crate::process::Process;
-use crate::relay::Upstream;
-
-pub(crate) struct Member {
-    pub number: u64,
-    /// The id that the cluster has given it.
-    pub id: Cell<u64>,
-    pub place: Cell<Place>,
-    /// For the flags of its next start.
-    knobs: RefCell<Knobs>,
-    has_replica_flag: Cell<bool>,
-    pub client_url: String,
-    /// Only in a run with a command.
-    pub client_relay: Option<ClientRelay>,
-    /// Where the member listens for peers.
-    pub peer_url: String,
-    /// What it advertises.
-    pub relay_url: String,
-    pub relay: TcpListener,
-    pub idle_upstreams: RefCell<Vec<Upstream>>,
-    /// From [`port::reserve`].
-    _ports: [TcpSocket; 2],
-    pub process: RefCell<Option<Rc<Process>>>,
-    /// A fault keeps it down.
-    pub is_held: Cell<bool>,
-    /// Its process may end by itself, because it cannot reach its new cluster.
-    is_joining: Cell<bool>,
-    /// The same, because its removal was requested.
-    may_be_removed: Cell<bool>,
-    /// Why it has ended by itself after that request. Only a removal excuses this.
-    pub early_end: Cell<Option<String>>,
-    pub client_cuts: Cell<u64>,
-    pub disk: Disk,
-    pub connection: Connection,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place {
-    Spare,
-    Learner,
-    Voter,
-    Gone,
-}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
@@ -77,54 +32,7 @@ pub(crate) enum Change {
     Remove,
 }
 
-impl Member {
-    pub(crate) fn new(number: u64, knobs: &Knobs, setup: &Setup) -> io::Result<Member> {
-        let is_spare = number > knobs.members;
-        let scheme = if setup.tls { "https" } else { "http" };
-        let reserve = || port::reserve().map(|(address, socket)| (format!("{scheme}://{address}"), socket));
-        let ((client_url, client), (peer_url, peer), (relay_url, relay)) = (reserve()?, reserve()?, reserve()?);
-        Ok(Member {
-            number,
-            id: Cell::new(0),
-            place: Cell::new(if is_spare { Place::Spare } else { Place::Voter }),
-            knobs: RefCell::new(knobs.clone()),
-            has_replica_flag: Cell::new(false),
-            client_url,
-            client_relay: setup.command.run.as_ref().map(|_| ClientRelay::to(client.local_addr()?)).transpose()?,
-            peer_url,
-            relay_url,
-            relay: relay.listen(1_024)?,
-            idle_upstreams: RefCell::default(),
-            _ports: [client, peer],
-            process: RefCell::new(None),
-            is_held: Cell::new(false),
-            is_joining: Cell::new(is_spare),
-            may_be_removed: Cell::new(false),
-            early_end: Cell::new(None),
-            client_cuts: Cell::new(0),
-            disk: Disk::default(),
-            connection: Connection::default(),
-        })
-    }
-
-    /// Clients that ask for the members' URLs must get to the relays, too.
-    pub(crate) fn advertised_url(&self) -> String {
-        match (&self.client_relay, self.client_url.split_once("://")) {
-            (Some(relay), Some((scheme, _))) => format!("{scheme}://{}", relay.address),
-            _ => self.client_url.clone(),
-        }
-    }
-
-    fn belongs(&self) -> bool {
-        matches!(self.place.get(), Place::Voter | Place::Learner)
-    }
-}
-
 impl Lab {
-    pub(crate) fn member(&self, number: u64) -> &Member {
-        &self.members[number as usize - 1]
-    }
-
     pub(crate) fn voters(&self) -> Vec<u64> {
         self.members.iter().filter(|member| member.place.get() == Place::Voter).map(|member| member.number).collect()
     }
@@ -294,6 +202,11 @@ impl Lab {
                 self.admin(by, "Cluster/MemberRemove", MemberRemoveRequest { id }).await
             }
         }
+    }
+
+    pub(crate) async fn until_serving(&self, member: u64) -> Result<(), String> {
+        let read = RangeRequest { key: "\0".into(), ..Default::default() };
+        self.patiently(async || self.admin(member, "KV/Range", read.clone()).await).await
     }
 
     pub(crate) async fn move_leader(&self, from: u64, to: u64) -> Result<(), String> {

@@ -1,7 +1,7 @@
 //! The command of `--run`: an application that uses the cluster while the faults come, and whose exit code counts.
 
 use std::cell::{Cell, RefCell};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -13,8 +13,8 @@ use tokio::time::sleep;
 use crate::grpc::{PASSWORD, USER};
 use crate::judge::fail;
 use crate::keeper::{self, Outcome};
+use crate::lab::{Lab, POLL};
 use crate::output::Output;
-use crate::play::{Lab, POLL};
 
 /// The checker that a verdict names.
 pub(crate) const CHECKER: &str = "command";
@@ -24,29 +24,12 @@ const QUOTED_LINES: usize = 10;
 /// After the keeper's exit, only a process that it could not kill keeps the output open.
 const OUTPUT_LIMIT: Duration = Duration::from_secs(5);
 
-#[derive(clap::Args, Clone)]
-pub(crate) struct Options {
-    /// Run this shell command as a client of the cluster; its exit code is part of the verdict
-    #[arg(long, value_name = "COMMAND", conflicts_with = "gallery", value_parser = parse_command)]
-    pub run: Option<String>,
-    /// With --run: the scenario begins when the command has printed a line with this text
-    #[arg(long, value_name = "TEXT", requires = "run")]
-    pub ready: Option<String>,
-    /// With --run: how long the command may need to get ready, and to exit after the faults [default: 60s]
-    #[arg(long, value_name = "TIME", requires = "run", value_parser = parse_budget)]
-    pub run_limit: Option<Duration>,
-}
-
 /// Dropping this value ends the command and all its children.
 pub(crate) struct Running<'a> {
     lab: &'a Lab,
     keeper: RefCell<Child>,
     output: Output,
     has_passed: Cell<bool>,
-}
-
-fn parse_command(text: &str) -> Result<String, String> {
-    if text.trim().is_empty() { Err("the command is empty".to_owned()) } else { Ok(text.to_owned()) }
 }
 
 impl<'a> Running<'a> {
@@ -67,7 +50,13 @@ impl<'a> Running<'a> {
 
     /// Records the output until the command has ended, and judges its end.
     pub(crate) async fn follow(&self) -> Result<(), Verdict> {
+        let mut is_paused = false;
         while self.keeper.borrow_mut().try_wait().is_ok_and(|status| status.is_none()) {
+            if is_paused != (self.lab.command_pauses.get() > 0) {
+                is_paused = !is_paused;
+                let order = if is_paused { keeper::PAUSE } else { keeper::RESUME };
+                let _ = self.keeper.borrow_mut().stdin.as_mut().map(|pipe| pipe.write_all(&[order]));
+            }
             self.record(self.output.take());
             sleep(POLL).await;
         }

@@ -6,8 +6,10 @@ use lockstep_sim::program::gallery::{Page, Section, row};
 use lockstep_sim::program::read_scenario;
 use lockstep_sim::report::Run;
 
+use crate::args::{Args, print};
 use crate::record::LAGGED;
-use crate::{Args, Setup, jobs, play, print};
+use crate::setup::Setup;
+use crate::{jobs, play};
 
 /// Returns whether the old server has failed wherever it should.
 pub(crate) fn write(args: &Args, folder: &Path) -> Result<bool, String> {

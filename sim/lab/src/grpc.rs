@@ -17,18 +17,12 @@ use prost::Message;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::play::Lab;
+use crate::lab::Lab;
+use crate::member::Connection;
 
 pub(crate) const USER: &str = "client";
 pub(crate) const PASSWORD: &str = "laboratory";
 const ADMIN_LIMIT: Duration = Duration::from_secs(10);
-
-#[derive(Default)]
-pub(crate) struct Connection {
-    channel: RefCell<Option<Channel>>,
-    /// By user.
-    pub tokens: RefCell<BTreeMap<&'static str, String>>,
-}
 
 impl Lab {
     pub(crate) async fn enable_users(&self) -> Result<(), String> {

@@ -2,9 +2,10 @@
 //!
 //! The keeper is a subreaper (see prctl(2)), so it inherits each orphan of the command, even a daemon that has left its
 //! process group. It ends the command when its standard input is closed, which also happens if this program is killed.
+//! Bytes on that input pause and resume the command.
 //! The command writes to the keeper's standard error. Standard output has the keeper's [`Outcome`].
 
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -13,6 +14,8 @@ use libc::pid_t;
 
 /// The first argument that makes this program a keeper. The second one is the command.
 pub(crate) const ARGUMENT: &str = "--keep-command";
+pub(crate) const PAUSE: u8 = b'p';
+pub(crate) const RESUME: u8 = b'r';
 /// For children to follow the command's exit, and for the command to obey SIGTERM.
 const GRACE: Duration = Duration::from_secs(2);
 /// A process of another user, or one that waits for a disk, may never end.
@@ -48,7 +51,11 @@ pub(crate) fn keep(command: &str) -> io::Result<()> {
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", command]).process_group(0).stdin(Stdio::null()).stdout(io::stderr());
     let mut keeper = Keeper { shell: shell.spawn()?.id() as pid_t, status: None };
-    let input = std::thread::spawn(|| io::copy(&mut io::stdin(), &mut io::sink()));
+    let input = std::thread::spawn(|| {
+        for order in io::stdin().lock().bytes().map_while(Result::ok) {
+            signal_all(if order == PAUSE { libc::SIGSTOP } else { libc::SIGCONT });
+        }
+    });
     while keeper.reap() && keeper.status.is_none() {
         if input.is_finished() || crate::jobs::is_interrupted() {
             signal(-keeper.shell, libc::SIGTERM);
@@ -56,10 +63,12 @@ pub(crate) fn keep(command: &str) -> io::Result<()> {
         }
         std::thread::sleep(POLL);
     }
+    signal_all(libc::SIGCONT);
     keeper.reap_for(GRACE, || ());
-    let orphans = children();
+    let own = std::process::id() as pid_t;
+    let orphans = children(own);
     // The children of a killed child become ours.
-    keeper.reap_for(KILL_LIMIT, || children().iter().for_each(|(child, _)| signal(*child, libc::SIGKILL)));
+    keeper.reap_for(KILL_LIMIT, || children(own).iter().for_each(|(child, _)| signal(*child, libc::SIGKILL)));
     let mut out = io::stdout().lock();
     writeln!(out, "{}", keeper.status.unwrap_or(libc::SIGKILL))?;
     // The report must fit into its pipe, which is read only after this process has ended.
@@ -90,9 +99,17 @@ impl Keeper {
     }
 }
 
-/// The id and the name of each child of this process.
-fn children() -> Vec<(pid_t, String)> {
-    let own = std::process::id().to_string();
+/// Signals each descendant, and parents first, so that one that is stopped starts no further child.
+fn signal_all(number: i32) {
+    let mut parents = vec![std::process::id() as pid_t];
+    while let Some(parent) = parents.pop() {
+        parents.extend(children(parent).into_iter().map(|(child, _)| child).inspect(|child| signal(*child, number)));
+    }
+}
+
+/// The id and the name of each child.
+fn children(parent: pid_t) -> Vec<(pid_t, String)> {
+    let own = parent.to_string();
     let child = |entry: std::fs::DirEntry| {
         let id = entry.file_name().to_str()?.parse().ok()?;
         // `ID (NAME) STATE PARENT …`, where the name may have any character.
@@ -105,6 +122,6 @@ fn children() -> Vec<(pid_t, String)> {
 }
 
 fn signal(target: pid_t, signal: i32) {
-    // SAFETY: kill(2) accesses no memory. The target has not been reaped, so the id is still its own.
+    // SAFETY: kill(2) accesses no memory.
     unsafe { libc::kill(target, signal) };
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use lockstep_host::client::channel::Dialing;
+use futures_util::future::join_all;
 use lockstep_host::net::dialer::Dialer;
 use lockstep_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
 use lockstep_sim::director::{self, Order};
@@ -23,50 +23,19 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::{JoinHandle, JoinSet, LocalSet, spawn_local};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::Member;
 use crate::command::Running;
-use crate::disk::Calls;
 use crate::judge::{self, Ends, fail};
-use crate::record::Record;
-use crate::security::Tls;
-use crate::wire::{self, Wire};
-use crate::{Setup, action, client, client_relay, jobs, relay, watch, write_file};
-
-pub(crate) const POLL: Duration = Duration::from_millis(20);
-/// A cluster without faults must serve within this time, plus ten election timeouts.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// What the tasks of a run share. None of them keeps a borrow while it waits.
-pub(crate) struct Lab {
-    pub setup: Setup,
-    pub knobs: Knobs,
-    pub folder: PathBuf,
-    pub members: Vec<Member>,
-    pub tls: Option<Tls>,
-    pub dialing: Dialing,
-    pub disk_calls: Calls,
-    pub has_users: Cell<bool>,
-    /// A change of the membership has been requested.
-    pub has_changes: Cell<bool>,
-    /// A member has crashed while a fault was stopping it.
-    pub crash: Cell<Option<String>>,
-    /// A step of a rolling restart holds this lock until its member serves again.
-    pub restart_turn: Mutex<()>,
-    pub wire: Wire,
-    /// A message may have met a condition of the director.
-    pub news: Notify,
-    /// A client holds its lock during an operation.
-    pub clients: RefCell<BTreeMap<u64, Rc<Mutex<()>>>>,
-    pub keepers: RefCell<BTreeMap<i64, JoinHandle<()>>>,
-    pub watchers: RefCell<BTreeMap<u64, UnboundedSender<watch::Command>>>,
-    record: RefCell<Record>,
-    patience: Duration,
-}
+use crate::lab::{Lab, POLL};
+use crate::record::{Record, Tested};
+use crate::setup::{Setup, write_file};
+use crate::{action, application, client, client_relay, expiries, jobs, relay, watch};
 
 pub(crate) struct Played {
     pub run: Run,
     /// The program of each initial member, with its version.
     pub programs: Vec<String>,
+    /// `None` without a command.
+    pub tested: Option<Tested>,
     logs: Vec<PathBuf>,
     /// What the command has printed.
     output: Option<String>,
@@ -103,7 +72,14 @@ pub(crate) fn play(scenario: &Scenario, setup: &Setup, shows_progress: bool) -> 
         let programs = lab.supervised(lab.start_cluster()).await??;
         let command = Running::start(&lab).map_err(|error| format!("cannot start the command: {error}"))?;
         let ends = lab.supervised(lab.play_beside(command.as_ref(), scenario, shows_progress));
-        Ok::<_, String>((programs, ends.await.unwrap_or_else(|story| fail("process", "a member stops", story))))
+        let mut ends = ends.await.unwrap_or_else(|story| fail("process", "a member stops", story));
+        if let (Err(Verdict::Fail { story, .. }), Some(faults)) = (&mut ends, lab.record().faults_now()) {
+            story.insert_str(story.find('\n').unwrap_or(story.len()), &format!(", {faults}"));
+        }
+        if command.is_some() {
+            join_all(lab.members.iter().map(|member| expiries::read(&lab, member.number))).await;
+        }
+        Ok::<_, String>((programs, ends))
     })?;
     lab.members.iter().for_each(|member| drop(member.process.take()));
     if jobs::is_interrupted() {
@@ -112,50 +88,19 @@ pub(crate) fn play(scenario: &Scenario, setup: &Setup, shows_progress: bool) -> 
     let logs = (1..=lab.knobs.machines()).map(|member| lab.log_path(member)).collect();
     let mut record = lab.record.replace(Record::new(&lab.knobs));
     let output = setup.command.run.as_ref().map(|_| std::mem::take(&mut record.output));
-    Ok(Played { run: report(record, scenario, output.is_some(), ends), programs, logs, output, _folder: folder })
+    let tested = output.is_some().then(|| record.tested(setup.tls));
+    record.timeline.deeds = output.is_some().then(|| application::deeds(&record));
+    Ok(Played {
+        run: report(record, scenario, output.is_some(), ends),
+        programs,
+        tested,
+        logs,
+        output,
+        _folder: folder,
+    })
 }
 
 impl Lab {
-    fn new(scenario: &Scenario, setup: Setup, folder: &Path, disk_calls: Calls) -> Result<Lab, String> {
-        let knobs = scenario.knobs.clone();
-        let members = (1..=knobs.machines()).map(|number| Member::new(number, &knobs, &setup));
-        let members =
-            members.collect::<Result<_, _>>().map_err(|error| format!("cannot bind a port of 127.0.0.1: {error}"))?;
-        let tls = setup.tls.then(|| Tls::make(folder)).transpose()?;
-        let dialing = Dialing {
-            dialer: Dialer { tls: tls.as_ref().map(|tls| tls.client.clone()), ..Dialer::default() },
-            is_tls: setup.tls,
-            keepalive_time: Duration::ZERO,
-            keepalive_timeout: Duration::ZERO,
-            keeps_idle_alive: false,
-            window_bytes: None,
-        };
-        Ok(Lab {
-            wire: Wire::new(knobs.scenario_seed()),
-            record: RefCell::new(Record::new(&knobs)),
-            patience: PATIENCE + Duration::from_millis(10 * scenario.loosest_knobs().election_ms),
-            folder: folder.to_owned(),
-            has_users: Cell::new(false),
-            has_changes: Cell::new(false),
-            crash: Cell::new(None),
-            restart_turn: Mutex::default(),
-            news: Notify::new(),
-            clients: RefCell::default(),
-            keepers: RefCell::default(),
-            watchers: RefCell::default(),
-            setup,
-            knobs,
-            members,
-            tls,
-            dialing,
-            disk_calls,
-        })
-    }
-
-    pub(crate) fn record(&self) -> RefMut<'_, Record> {
-        self.record.borrow_mut()
-    }
-
     /// Keeps the members running during `work`. Ends early if one stops by itself, or if a signal arrives.
     async fn supervised<T>(&self, work: impl Future<Output = T>) -> Result<T, String> {
         let mut work = std::pin::pin!(work);
@@ -168,18 +113,9 @@ impl Lab {
         Err("interrupted".to_owned())
     }
 
-    async fn patiently<T>(&self, mut attempt: impl AsyncFnMut() -> Result<T, String>) -> Result<T, String> {
-        let (began, limit) = (Instant::now(), self.patience);
-        loop {
-            match attempt().await {
-                Err(_) if began.elapsed() < limit => sleep(POLL).await,
-                done => return done.map_err(|error| format!("after {} s without faults: {error}", limit.as_secs())),
-            }
-        }
-    }
-
     async fn start_cluster(self: &Rc<Self>) -> Result<Vec<String>, String> {
-        spawn_local(wire::carry(self.clone()));
+        let lab = self.clone();
+        spawn_local(async move { lab.wire.carry(&lab.record).await });
         self.members.iter().for_each(|member| drop(spawn_local(relay::serve(self.clone(), member.number))));
         self.members.iter().for_each(|member| drop(spawn_local(client_relay::serve(self.clone(), member.number))));
         let mut programs = Vec::new();
@@ -214,6 +150,7 @@ impl Lab {
             self.come_to_rest().await
         };
         let Some(command) = command else { return play().await };
+        self.members.iter().for_each(|member| drop(spawn_local(expiries::follow(self.clone(), member.number))));
         let beside = async {
             command.ready().await?;
             // If the cluster does not recover, a command that hangs is not to blame.
@@ -289,11 +226,6 @@ impl Lab {
         Ok(ends)
     }
 
-    pub(crate) async fn until_serving(&self, member: u64) -> Result<(), String> {
-        let read = RangeRequest { key: "\0".into(), ..Default::default() };
-        self.patiently(async || self.admin(member, "KV/Range", read.clone()).await).await
-    }
-
     async fn all_keys(&self, member: u64) -> Result<RangeResponse, String> {
         self.admin(member, "KV/Range", RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() })
             .await
@@ -308,7 +240,9 @@ impl Played {
     }
 
     pub(crate) fn save(&self, folder: &Path) -> Result<(), String> {
-        let artifacts = Artifacts { pictures: Some(folder.to_owned()), export: Some(folder.to_owned()) };
+        // The exported history would have no request of the command.
+        let export = self.output.is_none().then(|| folder.to_owned());
+        let artifacts = Artifacts { pictures: Some(folder.to_owned()), export };
         artifacts.prepare().and_then(|()| artifacts.write("run", &self.run))?;
         write_file(&folder.join("run.scenario"), self.run.report.scenario.to_string())?;
         write_file(&folder.join("run.trace"), self.run.report.trace.as_deref().unwrap_or_default())?;

@@ -1,7 +1,7 @@
 //! What has happened in a run: the history for the checkers, the trace, and the timeline for pictures.
 
 use std::collections::BTreeMap;
-use std::fmt::Arguments;
+use std::fmt::{self, Arguments};
 use std::time::Instant;
 
 use lockstep_proto::mvccpb::{Event, KeyValue};
@@ -16,8 +16,8 @@ use lockstep_sim::ops::WatchSpec;
 use lockstep_sim::timeline::{Arrow, Bar, ProcessRun, RoleChange, Span, Timeline};
 use lockstep_sim::trace::Trace;
 
-use crate::watch::WITNESS;
-
+/// The witness at member N is the watcher with this number plus N.
+pub(crate) const WITNESS: u64 = 1_000_000_000_000;
 pub(crate) const LEADER: &str = "StateLeader";
 pub(crate) const LAGGED: &str = "the laboratory itself stood still";
 const NOTED_LAG_MS: u64 = 200;
@@ -31,6 +31,8 @@ pub(crate) struct Record {
     pub history: Vec<(u64, Entry)>,
     /// The rows of each revision, as the first witness has reported them.
     pub made: BTreeMap<i64, Vec<KeyValue>>,
+    /// For each of them: when that was, at which member, and the line of the trace.
+    pub first_seen: BTreeMap<i64, (u64, u64, u64)>,
     /// The newest revision that each member has shown to its witness.
     pub shown: BTreeMap<u64, i64>,
     pub faults: BTreeMap<&'static str, u64>,
@@ -40,6 +42,28 @@ pub(crate) struct Record {
     pub output: String,
     /// When the command has exited with success.
     passed_us: Option<u64>,
+    /// The time for which the command should work.
+    due_us: u64,
+    cancelled_watches: u64,
+    /// By the ID of a member's process.
+    expired_leases: BTreeMap<u32, u64>,
+}
+
+/// What the faults have done to the command.
+#[derive(Clone, Copy)]
+pub(crate) struct Tested {
+    /// `None` if TLS hides them.
+    pub cancelled_watches: Option<u64>,
+    pub expired_leases: u64,
+}
+
+impl fmt::Display for Tested {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.cancelled_watches {
+            Some(count) => write!(out, "{count} watches cancelled, {} leases expired", self.expired_leases),
+            None => write!(out, "{} leases expired (TLS hides cancelled watches)", self.expired_leases),
+        }
+    }
 }
 
 pub(crate) enum Entry {
@@ -84,10 +108,23 @@ impl Heard {
 
 impl Record {
     pub(crate) fn new(knobs: &Knobs) -> Record {
-        let (began, trace, history, made, shown, faults, lag_us, output, passed_us) = Default::default();
-        let timeline = Timeline { members: knobs.members, ..Timeline::default() };
-        let director = Director::new(knobs, true);
-        Record { began, director, timeline, trace, history, made, shown, faults, lag_us, output, passed_us }
+        Record {
+            began: None,
+            director: Director::new(knobs, true),
+            timeline: Timeline { members: knobs.members, ..Timeline::default() },
+            trace: Trace::default(),
+            history: Vec::new(),
+            made: BTreeMap::new(),
+            first_seen: BTreeMap::new(),
+            shown: BTreeMap::new(),
+            faults: BTreeMap::new(),
+            lag_us: (0, 0),
+            output: String::new(),
+            passed_us: None,
+            due_us: (knobs.safety_ms + knobs.core_ms) * 1_000,
+            cancelled_watches: 0,
+            expired_leases: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn now_us(&self) -> u64 {
@@ -111,7 +148,8 @@ impl Record {
             )
         });
         let missed = |at_us: &u64| self.timeline.faults.iter().filter(|fault| fault.from_us > *at_us).count();
-        let early = self.passed_us.filter(|at_us| missed(at_us) > 0).map(|at_us| {
+        // A rolling restart that waits for its members can go on beyond that time.
+        let early = self.passed_us.filter(|at_us| missed(at_us) > 0 && at_us + 1_000_000 < self.due_us).map(|at_us| {
             let (at_ms, missed) = (at_us / 1_000, missed(&at_us));
             format!("{at_ms}ms: the command has ended before {missed} of the faults; let it run for LOCKSTEP_SECONDS")
         });
@@ -140,6 +178,39 @@ impl Record {
 
     pub(crate) fn command_passes(&mut self) {
         self.passed_us = Some(self.say(format_args!("command exits with 0")).0);
+    }
+
+    pub(crate) fn watches_cancelled(&mut self, member: u64, count: u64) {
+        if count > 0 {
+            self.cancelled_watches += count;
+            self.say(format_args!(
+                "{member} cancels {count} watches of the command, because their events are compacted"
+            ));
+        }
+    }
+
+    /// `count` is what this process has counted since its start.
+    pub(crate) fn leases_expired(&mut self, member: u64, process: u32, count: u64) {
+        let new = count.saturating_sub(self.expired_leases.insert(process, count).unwrap_or(0));
+        if new > 0 {
+            self.say(format_args!("{member} has let {new} leases expire"));
+        }
+    }
+
+    pub(crate) fn tested(&self, has_tls: bool) -> Tested {
+        let cancelled_watches = (!has_tls).then_some(self.cancelled_watches);
+        Tested { cancelled_watches, expired_leases: self.expired_leases.values().sum() }
+    }
+
+    /// The faults in progress, or else the one that has ended last.
+    pub(crate) fn faults_now(&self) -> Option<String> {
+        let (faults, now_us) = (&self.timeline.faults, self.now_us());
+        let open = Vec::from_iter(faults.iter().filter(|it| it.to_us > now_us).map(|it| format!("`{}`", it.text)));
+        let last = faults.iter().max_by_key(|fault| fault.to_us)?;
+        Some(match now_us.checked_sub(last.to_us) {
+            Some(ago_us) => format!("{:.1} s after `{}`", ago_us as f64 / 1e6, last.text),
+            None => format!("during {}", open.join(" and ")),
+        })
     }
 
     pub(crate) fn show(&mut self, seen: &Seen) {
@@ -193,14 +264,15 @@ impl Record {
     }
 
     pub(crate) fn heard(&mut self, watcher: u64, member: u64, heard: Heard) {
+        let (now_us, line) = self.say(format_args!("watcher {watcher} at {member}: {}", heard.event()));
         if let (WITNESS.., Heard::Events(last, events)) = (watcher, &heard) {
             let rows: Vec<KeyValue> = events.iter().filter_map(|event| event.kv.clone()).collect();
             for rows in rows.chunk_by(|a, b| a.mod_revision == b.mod_revision) {
                 self.made.entry(rows[0].mod_revision).or_insert_with(|| rows.to_vec());
+                self.first_seen.entry(rows[0].mod_revision).or_insert((now_us, member, line));
             }
             self.shown.insert(member, *last);
         }
-        let (now_us, _) = self.say(format_args!("watcher {watcher} at {member}: {}", heard.event()));
         self.history.push((now_us, Entry::Watch { watcher, member, heard }));
     }
 
@@ -249,15 +321,17 @@ impl Record {
     pub(crate) fn fault_begins(&mut self, fault: &dyn Fault) -> usize {
         let (from_us, line) = self.say(format_args!("fault {fault}"));
         let (members, kind, text) = (fault.members(), fault.kind(), fault.to_string());
+        *self.faults.entry(kind).or_default() += 1;
         self.timeline.faults.push(Bar { from_us, to_us: u64::MAX, members, kind, text, line });
         self.timeline.faults.len() - 1
     }
 
     pub(crate) fn fault_ends(&mut self, bar: usize, fault: &dyn Fault, outcome: Result<(), String>) {
         self.timeline.faults[bar].to_us = self.say(format_args!("over: {fault}")).0;
-        match outcome {
-            Ok(()) => *self.faults.entry(fault.kind()).or_default() += 1,
-            Err(why) => self.director.note(self.timeline.faults[bar].from_us, &fault, &why),
+        if let Err(why) = outcome {
+            *self.faults.entry(fault.kind()).or_default() -= 1;
+            self.faults.retain(|_, count| *count > 0);
+            self.director.note(self.timeline.faults[bar].from_us, &fault, &why);
         }
     }
 

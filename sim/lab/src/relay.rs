@@ -16,11 +16,13 @@ use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
+use lockstep_core::member::relay::{Content, Envelope};
 use lockstep_host::net::peer_codec::{self, Decoder, Encoder, MessageDecoder, MsgAppV2Decoder};
 use lockstep_host::net::stream::Stream;
 use lockstep_host::net::tls::{Protocol, Server};
 use lockstep_proto::raftpb::Message;
 use lockstep_sim::health::LinkState;
+use prost::Message as _;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -30,16 +32,15 @@ use tokio::time::sleep;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use crate::caller::Caller;
-use crate::play::{Lab, POLL};
-use crate::wire::Link;
+use crate::lab::{Lab, POLL};
+use crate::member::Upstream;
+use crate::wire::{Deliver, Link};
 
 /// Of a message or a snapshot.
 const MOST_BYTES: usize = 512 << 20;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 type Body = UnsyncBoxBody<Bytes, Infallible>;
-/// A connection to a member's peer port.
-pub(crate) type Upstream = SendRequest<Full<Bytes>>;
 
 pub(crate) async fn serve(lab: Rc<Lab>, member: u64) {
     loop {
@@ -148,7 +149,7 @@ async fn post(
         spawn_local(async move { sender.send(forward(&lab, link.1, request).await).is_ok() });
         runs
     };
-    let is_noticed = lab.wire.send(&lab, link, message, Rc::new(deliver));
+    let is_noticed = send(&lab, link, message, Rc::new(deliver));
     match responses.recv().await {
         Some(response) => response,
         None if is_noticed || is_snapshot => Err("the link is cut".into()),
@@ -191,9 +192,29 @@ async fn pump(
             // Only the first append of a stream is sure to name its ends.
             ids = if message.from() == 0 { ids } else { (message.from, message.to) };
             let (whole, write) = (Message { from: ids.0, to: ids.1, ..message.clone() }, write.clone());
-            lab.wire.send(&lab, link, message, Rc::new(move || write(&whole)));
+            send(&lab, link, message, Rc::new(move || write(&whole)));
         }
     }
+}
+
+/// Returns whether the sender notices that the message is lost.
+fn send(lab: &Lab, link: Link, message: Message, deliver: Deliver) -> bool {
+    let message = Message { from: Some(link.0), to: Some(link.1), ..message };
+    if let Some(carried) = carried(lab, &message) {
+        lab.record().sent_by_detour(&carried);
+    }
+    lab.news.notify_one();
+    lab.wire.send(&mut lab.record(), &lab.knobs, &message, deliver)
+}
+
+/// The message in an envelope that leaves its origin, with the numbers of its two ends.
+fn carried(lab: &Lab, hop: &Message) -> Option<Message> {
+    let Envelope { origin, destination, content: Content::Message { bytes, .. } } = Envelope::read(hop)? else {
+        return None;
+    };
+    let number = |id| lab.members.iter().find(|member| member.id.get() == id).map(|member| member.number);
+    let from = number(origin).filter(|from| *from == hop.from())?;
+    Some(Message { from: Some(from), to: Some(number(destination)?), ..Message::decode(bytes).ok()? })
 }
 
 async fn until_open(lab: &Lab, link: Link) {

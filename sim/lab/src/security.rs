@@ -10,6 +10,8 @@ use rcgen::{
     KeyPair, KeyUsagePurpose,
 };
 
+use crate::setup::write_file;
+
 pub(crate) struct Tls {
     pub server: Arc<Server>,
     pub client: Arc<Client>,
@@ -31,11 +33,11 @@ impl Tls {
             [("ETCDCTL_CERT", "client.crt", client_cert), ("ETCDCTL_KEY", "client.key", client_key)]
         {
             let path = folder.join(name);
-            crate::write_file(&path, text)?;
+            write_file(&path, text)?;
             variables.push((variable, path.to_string_lossy().into_owned()));
         }
         for ((name, path), text) in names.iter().zip(&paths).zip([authority, cert, key]) {
-            crate::write_file(Path::new(path), text)?;
+            write_file(Path::new(path), text)?;
             flags.extend([format!("--{name}={path}"), format!("--peer-{name}={path}")]);
         }
         let [trusted_ca_file, cert_file, key_file] = paths;

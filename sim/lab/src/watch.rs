@@ -14,17 +14,10 @@ use tokio::time::sleep;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use crate::grpc::USER;
-use crate::play::Lab;
-use crate::record::Heard;
+use crate::lab::{Lab, WatchCommand};
+use crate::record::{Heard, WITNESS};
 
-/// The witness at member N is the watcher with this number plus N.
-pub(crate) const WITNESS: u64 = 1_000_000_000_000;
 const RESUME_PAUSE: Duration = Duration::from_millis(100);
-
-pub(crate) enum Command {
-    MoveTo(u64),
-    Progress,
-}
 
 struct Watcher {
     lab: Rc<Lab>,
@@ -53,13 +46,13 @@ pub(crate) fn ask(lab: &Rc<Lab>, member: u64, ask: &WatchOp) {
             });
         }
         WatchOp::Cancel { watcher } => drop(watchers.remove(watcher)),
-        WatchOp::Resume { watcher } => drop(watchers.get(watcher).map(|to| to.send(Command::MoveTo(member)))),
-        WatchOp::Progress { watcher } => drop(watchers.get(watcher).map(|to| to.send(Command::Progress))),
+        WatchOp::Resume { watcher } => drop(watchers.get(watcher).map(|to| to.send(WatchCommand::MoveTo(member)))),
+        WatchOp::Progress { watcher } => drop(watchers.get(watcher).map(|to| to.send(WatchCommand::Progress))),
     }
 }
 
 impl Watcher {
-    async fn run(mut self, mut member: u64, mut commands: UnboundedReceiver<Command>) {
+    async fn run(mut self, mut member: u64, mut commands: UnboundedReceiver<WatchCommand>) {
         loop {
             let (sender, requests) = unbounded_channel();
             let _ = sender.send(self.spec.request(self.number, self.from));
@@ -112,12 +105,12 @@ impl Watcher {
 }
 
 /// Returns the member to move to; `None` if the watcher is canceled.
-async fn obey(commands: &mut UnboundedReceiver<Command>, stream: &UnboundedSender<WatchRequest>) -> Option<u64> {
+async fn obey(commands: &mut UnboundedReceiver<WatchCommand>, stream: &UnboundedSender<WatchRequest>) -> Option<u64> {
     loop {
         let request_union = Some(RequestUnion::ProgressRequest(Default::default()));
         match commands.recv().await? {
-            Command::MoveTo(member) => return Some(member),
-            Command::Progress => drop(stream.send(WatchRequest { request_union })),
+            WatchCommand::MoveTo(member) => return Some(member),
+            WatchCommand::Progress => drop(stream.send(WatchRequest { request_union })),
         }
     }
 }

@@ -9,12 +9,13 @@ use lockstep_core::member::relay::{Content, Envelope};
 use lockstep_proto::raftpb::Message;
 use lockstep_sim::choices::Choices;
 use lockstep_sim::health::LinkState;
+use lockstep_sim::knobs::Knobs;
 use lockstep_sim::network::{Arrival, Fate, Network};
 use prost::Message as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use crate::play::Lab;
+use crate::record::Record;
 
 /// The numbers of sender and receiver.
 pub(crate) type Link = (u64, u64);
@@ -53,16 +54,12 @@ impl Wire {
     }
 
     /// Returns whether the sender notices that the message is lost.
-    pub(crate) fn send(&self, lab: &Lab, link: Link, message: Message, deliver: Deliver) -> bool {
-        let message = Message { from: Some(link.0), to: Some(link.1), ..message };
-        if let Some(carried) = carried(lab, &message) {
-            lab.record().sent_by_detour(&carried);
-        }
-        let parcel = Parcel { link, arrow: lab.record().sent(&message), deliver };
-        lab.news.notify_one();
+    pub(crate) fn send(&self, record: &mut Record, knobs: &Knobs, message: &Message, deliver: Deliver) -> bool {
+        let link = (message.from(), message.to());
+        let parcel = Parcel { link, arrow: record.sent(message), deliver };
         let mut network = self.network.borrow_mut();
-        network.now_us = lab.record().now_us();
-        match network.fate(&mut self.choices.borrow_mut(), &lab.knobs, &message) {
+        network.now_us = record.now_us();
+        match network.fate(&mut self.choices.borrow_mut(), knobs, message) {
             Fate::Lost { noticed } => return noticed,
             Fate::Held => drop(self.held.borrow_mut().insert((link, network.number(link)), parcel)),
             Fate::Arrives(arrivals) => self.dispatch(&parcel, &arrivals),
@@ -79,6 +76,24 @@ impl Wire {
         }
     }
 
+    /// Delivers each message when it is due.
+    pub(crate) async fn carry(&self, record: &RefCell<Record>) {
+        loop {
+            let due = self.in_flight.borrow().keys().next().map(|(due, _)| *due);
+            match due {
+                None => self.news.notified().await,
+                Some(due) if due > Instant::now() => drop(timeout_at(due, self.news.notified()).await),
+                Some(_) => {
+                    let (_, (parcel, outlives)) = self.in_flight.borrow_mut().pop_first().expect("one is due");
+                    let is_lost = !outlives && self.network.borrow().is_cut(parcel.link.0, parcel.link.1);
+                    if !is_lost && (parcel.deliver)() {
+                        parcel.arrow.into_iter().for_each(|arrow| record.borrow_mut().arrived(arrow));
+                    }
+                }
+            }
+        }
+    }
+
     fn dispatch(&self, parcel: &Parcel, arrivals: &[Arrival]) {
         for arrival in arrivals {
             self.sent.update(|sent| sent + 1);
@@ -86,34 +101,5 @@ impl Wire {
             self.in_flight.borrow_mut().insert((due, self.sent.get()), (parcel.clone(), arrival.outlives));
         }
         self.news.notify_one();
-    }
-}
-
-/// The message in an envelope that leaves its origin, with the numbers of its two ends.
-fn carried(lab: &Lab, hop: &Message) -> Option<Message> {
-    let Envelope { origin, destination, content: Content::Message { bytes, .. } } = Envelope::read(hop)? else {
-        return None;
-    };
-    let number = |id| lab.members.iter().find(|member| member.id.get() == id).map(|member| member.number);
-    let from = number(origin).filter(|from| *from == hop.from())?;
-    Some(Message { from: Some(from), to: Some(number(destination)?), ..Message::decode(bytes).ok()? })
-}
-
-/// Delivers each message when it is due.
-pub(crate) async fn carry(lab: Rc<Lab>) {
-    let wire = &lab.wire;
-    loop {
-        let due = wire.in_flight.borrow().keys().next().map(|(due, _)| *due);
-        match due {
-            None => wire.news.notified().await,
-            Some(due) if due > Instant::now() => drop(timeout_at(due, wire.news.notified()).await),
-            Some(_) => {
-                let (_, (parcel, outlives)) = wire.in_flight.borrow_mut().pop_first().expect("one is due");
-                let is_lost = !outlives && wire.network.borrow().is_cut(parcel.link.0, parcel.link.1);
-                if !is_lost && (parcel.deliver)() {
-                    parcel.arrow.into_iter().for_each(|arrow| lab.record().arrived(arrow));
-                }
-            }
-        }
     }
 }

@@ -17,7 +17,7 @@
 //! processes   [lane, from, to, why it ended, line] for each process; `to` is null if it ran until the end
 //! faults      [from, to, [lane, …], kind, text, line]
 //! operations  [number, client, lane, from, to, whether its outcome is unknown, text, done|read|refused|unknown,
-//!             outcome, line]
+//!             outcome, line]; a write or a lease of an application has the number 0, and its lane's name as client
 //! output      [time, text, line] for each line that the command of a real run has printed
 //! lines       the trace; a line that was omitted to save space is ""
 //! verdict     {word, named: [[number of an operation, its part in the failure], …]}
@@ -69,7 +69,13 @@ pub(super) fn json(scenario_name: &str, report: &Report, timeline: &Timeline) ->
         json!([fault.from_us, fault.to_us, lanes, fault.kind, fault.text, fault.line])
     });
     let (ends, left_out) = (ends(timeline), left_out(timeline));
-    let operations = sorted(&timeline.operations, |span| (span.from_us, span.number)).into_iter().map(|span| {
+    // Beside an application, the scenario's reads only measure the availability.
+    let is_shown = |span: &&Span| timeline.deeds.is_none() || !span.operation.is_read() || mark(report, span).is_some();
+    let deeds = timeline.deeds.iter().flatten();
+    let deeds =
+        deeds.map(|it| json!([0, it.lane, lane(it.member), it.from_us, it.to_us, false, it.text, "done", "", it.line]));
+    let spans = sorted(&timeline.operations, |span| (span.from_us, span.number));
+    let operations = spans.into_iter().filter(is_shown).map(|span| {
         let Span { number, client, member, from_us, to_us, operation, outcome, line, .. } = span;
         let (text, word) = (operation.to_string(), outcome_word(outcome.as_ref()));
         let outcome = outcome.as_ref().map_or("open".into(), Outcome::to_string);
@@ -84,7 +90,7 @@ pub(super) fn json(scenario_name: &str, report: &Report, timeline: &Timeline) ->
         "members": members, "kinds": kinds, "roles": roles, "messages": messages, "texts": texts, "states": states,
         "processes": Vec::from_iter(processes), "faults": Vec::from_iter(faults),
         "output": Vec::from_iter(output::printed(timeline).map(|it| json!([it.at_us, it.text, it.line]))),
-        "operations": Vec::from_iter(operations), "lines": Vec::from_iter(lines),
+        "operations": Vec::from_iter(operations.chain(deeds)), "lines": Vec::from_iter(lines),
     }))
 }
 
@@ -102,6 +108,7 @@ pub(super) fn members(timeline: &Timeline) -> Vec<u64> {
     ids.extend(timeline.messages.iter().flat_map(|arrow| [arrow.from, arrow.to]));
     ids.extend(timeline.faults.iter().flat_map(|fault| fault.members.iter().copied()));
     ids.extend(timeline.operations.iter().map(|span| span.member));
+    ids.extend(timeline.deeds.iter().flatten().map(|deed| deed.member));
     ids.into_iter().collect()
 }
 

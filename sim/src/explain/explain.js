@@ -153,7 +153,7 @@ function buildFilters() {
   );
   filter(
     "clients",
-    clients.map((client) => ({ text: `client ${client.id}`, isOn: true, change: (isOn) => (client.isShown = isOn) })),
+    clients.map((client) => ({ text: client.name, isOn: true, change: (isOn) => (client.isShown = isOn) })),
   );
 }
 

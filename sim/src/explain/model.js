@@ -108,10 +108,11 @@ function pack(items, most, gap) {
 const faultRows = faults.length ? pack(faults, 6, run.end / 30) : 0;
 const outputRows = output.length ? pack(output, 4, run.end / 8) : 0;
 const clients = [...new Set(operations.map((o) => o.client))]
-  .sort((a, b) => a - b)
+  .sort((a, b) => `${a}`.localeCompare(`${b}`, "en", { numeric: true }))
   .map((id) => {
     const own = operations.filter((o) => o.client === id);
-    return { id, operations: own, rows: pack(own, 4, 0), isShown: true };
+    const name = typeof id === "string" ? id : `client ${id}`;
+    return { id, name, operations: own, rows: pack(own, 4, 0), isShown: true };
   });
 
 /** Everything that the arrow keys step through, by time. */
@@ -186,6 +187,7 @@ function describe(item) {
         line,
       ];
     case "operation": {
+      if (!item.number) return [item.text, item.end > item.at ? `for ${span(item.end - item.at)}` : "", line];
       const took = item.isOpen ? "never answered" : `answered after ${span(item.end - item.at)}`;
       const head = `operation ${item.number}: client ${item.client} at member ${id(item.lane)}: ${item.text}`;
       return [head, `${item.answer} (${took})`, item.mark ? `Named by the verdict: ${item.mark}` : "", line];

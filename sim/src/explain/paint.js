@@ -444,7 +444,7 @@ function paintGutter() {
     write(text, laneY(index) + 26, "dim", "10px system-ui, sans-serif");
   });
   for (const client of clients.filter((c) => c.isShown))
-    write(`client ${client.id}`, client.y + 11, "ink", "12px system-ui, sans-serif");
+    write(client.name, client.y + 11, "ink", "12px system-ui, sans-serif");
 }
 
 // ---- the overview ---------------------------------------------------------------------------------------------------

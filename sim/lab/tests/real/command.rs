@@ -88,3 +88,29 @@ fn an_etcd_that_exits_on_a_full_disk_returns_afterwards() {
     bench.check(&[etcd], "file --save out", 0, "verdict     ok");
     assert!(read(&bench, "out/member-1.log").contains("no space left on device"));
 }
+
+#[test]
+fn a_paused_command_loses_its_lease_and_the_verdict_names_the_fault() {
+    let command = "id=$(lockstepctl lease grant 2 | cut -d' ' -f2); lockstepctl put --lease $id held v; echo go; \
+                   lockstepctl lease keep-alive $id; exit 3";
+    let lines = "members 1; until 900s; load get every 1s; 0s pause-command for 6s; 1s slow-disk 1 by 1ms for 899s";
+    let bench = bench(lines, command);
+    let said = "with exit status: 3, during `slow-disk 1 by 1ms for 899s`";
+    bench.check(&[lockstepd()], "file --ready go --save out", 1, said);
+    assert!(read(&bench, "out/run.trace").contains("1 has let 1 leases expire"));
+    let page = read(&bench, "out/run.html");
+    assert!(page.contains("put held v at revision 2") && page.contains(" holds held") && !page.contains(r#","read","#));
+}
+
+#[test]
+fn watches_that_a_compaction_cancels_are_counted() {
+    let watch = r#"{"create_request":{"key":"YQ==","start_revision":1}}"#;
+    let command = format!(
+        "export ETCDCTL_COMMAND_TIMEOUT=60s; lockstepctl put a 1; lockstepctl put a 2; echo go; \
+         while lockstepctl get a --rev 2; do sleep 0.2; done; lockstepctl watch a --rev 1; \
+         python3 -c 'import sys, urllib.request as r; any(b\"compact\" in it for it in r.urlopen(sys.argv[1], \
+         sys.argv[2].encode()))' $ETCDCTL_ENDPOINTS/v3/watch '{watch}'"
+    );
+    let bench = bench("members 1; until 3s; load get every 1s; 2s compact 1", &command);
+    bench.check(&[lockstepd()], "file --ready go", 0, "command     2 watches cancelled, 0 leases expired");
+}
