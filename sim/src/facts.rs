@@ -55,6 +55,8 @@ pub enum Fact<'a> {
         input: &'a queue::Input,
         effects: &'a queue::Effects,
         is_done: bool,
+        /// All members have announced that a call writes its key again before it wins.
+        do_all_claim: bool,
     },
     Archiver(ArchiverFact<'a>),
     /// The automatic compactor has looked at the store, and wants to compact at `chosen`.
@@ -163,6 +165,7 @@ pub enum KeeperFact {
 
 /// One step of the watch machine.
 pub struct WatchStep {
+    pub lane: usize,
     pub now: Instant,
     pub input: WatchInput,
     pub sent: Vec<(watch::StreamId, watch::Response)>,
@@ -176,13 +179,26 @@ pub struct WatchStep {
 }
 
 /// A [`watch::Input`] without its view, which must not live longer for a checker's sake.
+#[derive(Default)]
 pub enum WatchInput {
     Open(watch::StreamId),
     Close(watch::StreamId),
-    Request { stream: watch::StreamId, request: WatchRequest, newest: i64 },
-    Published { revision: i64, compacted: i64, changes: Arc<[apply::Change]> },
-    Taken { stream: watch::StreamId, charge: usize },
+    Request {
+        stream: watch::StreamId,
+        request: WatchRequest,
+        newest: i64,
+    },
+    Published {
+        revision: i64,
+        compacted: i64,
+        changes: Arc<[apply::Change]>,
+    },
+    Taken {
+        stream: watch::StreamId,
+        charge: usize,
+    },
     Tick,
+    #[default]
     Other,
 }
 

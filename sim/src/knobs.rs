@@ -106,6 +106,9 @@ knobs! {
     relay = 0,
     /// If this is not 0, this member has none of the three, like an earlier release.
     plain_member = 0,
+    /// If this is not 0, the member on this machine announces only the entries that the previous release knows.
+    /// It is drawn in a tenth of the long runs.
+    previous_member = 0,
     /// `--auto-repair`. It is on in a server, but off in a scenario that does not set it.
     /// A third of the long runs have this knob or the next, and mostly faults of disks.
     auto_repair = 0,
@@ -173,6 +176,8 @@ knobs! {
     watch_progress_ms = 5_000,
     /// If this is not 0, a stream that has requested progress is notified of new revisions before it asks again.
     watch_early_progress = 0,
+    /// The number of threads that serve the watch streams of a member, up to 4.
+    watch_lanes = 1,
     /// A response may reach a call of `Lock` or `Campaign` so much later.
     call_late_most_ms = 0,
     /// The time from the grant or renewal of a lease to its next checkpoint, and between two checkpoints. A lease
@@ -315,6 +320,8 @@ impl Profile {
 /// enough. After faults, even a correct cluster needs this time to reach the same state on all members.
 pub(crate) const LEAST_PHASE_MS: u64 = 10_000;
 
+pub(crate) const MOST_LANES: u64 = 4;
+
 /// A member looks at its streams and leases this often.
 pub(crate) const BEAT_US: u64 = 100_000;
 /// A reader may wait so long between receiving its view and reading from it.
@@ -364,6 +371,9 @@ impl Knobs {
         let Knobs { election_ms, heartbeat_ms, .. } = *self;
         if election_ms < 5 * heartbeat_ms {
             return Err(format!("election_ms ({election_ms}) must be at least 5 times heartbeat_ms ({heartbeat_ms})"));
+        }
+        if !(1..=MOST_LANES).contains(&self.watch_lanes) {
+            return Err(format!("watch_lanes ({}) must be from 1 to {MOST_LANES}", self.watch_lanes));
         }
         Ok(())
     }

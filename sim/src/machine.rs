@@ -138,6 +138,8 @@ impl Machine {
                 catch_up_rows: knobs.watch_catch_up_rows as usize,
                 catch_up_bytes: size(0, usual_watch.catch_up_bytes, 200),
             },
+            lanes: knobs.watch_lanes as usize,
+            early_progress: knobs.watch_early_progress > 0,
             lease: lease::Settings {
                 checkpoint_ms: knobs.lease_checkpoint_ms,
                 revokes_in_flight: size(2, usual_lease.revokes_in_flight, 2),

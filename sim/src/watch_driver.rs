@@ -1,6 +1,6 @@
-//! A member's watch machine, driven as in `src/server/node/watching.rs`. In production, the watch machine and
-//! the apply machine run on different threads. So published changes wait in the core's feed until the watch machine
-//! processes them, and the machine does no work unless the feed has woken it.
+//! A member's watch machines, one for each lane, driven as in `src/server/node/watching.rs`. In production, each runs
+//! on a thread of its own. So published changes wait in the core's feed until a machine processes them, and a machine
+//! does no work unless the feed has woken it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,22 +8,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use lockstep_core::member::apply::Change;
 use lockstep_core::member::watch::{
-    Account, Driver, Effect, Feed, Input, Options, Response, Step, StreamId, Subscriber, Watchers,
+    Account, Driver, Effect, Feed, Input, Response, Step, StreamId, Subscriber, Watchers,
 };
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::clock::Instant;
 use lockstep_core::tunable::Tunable;
 use lockstep_proto::etcdserverpb::WatchRequest;
-use rand_chacha::ChaCha8Rng;
-use rand_core::SeedableRng;
 
 use crate::facts::{Fact, WatchInput, WatchStep};
-
-/// While more changes than this wait, newly published changes are dropped. The watchers read the dropped changes
-/// from a view later. Production allows 10,000 changes.
-const BACKLOG: usize = 16;
-const LANE: usize = 0;
 
 /// A response for a watch stream.
 #[derive(Debug)]
@@ -32,17 +25,24 @@ pub struct StreamResponse {
     pub response: Response,
 }
 
-/// A watch machine, and the published changes that it has not processed yet.
 pub(crate) struct Watching {
+    feed: Arc<Feed>,
+    /// The number of a stream determines its lane.
+    lanes: Vec<Lane>,
+    memory: Arc<Memory>,
+}
+
+/// A watch machine, and the published changes that it has not processed yet.
+struct Lane {
     subscriber: Subscriber,
     streams: BTreeSet<StreamId>,
-    memory: Arc<Memory>,
     thread: Thread,
 }
 
 /// Performs the effects of the machine, and records its steps for the checkers.
+#[derive(Default)]
 struct Thread {
-    feed: Arc<Feed>,
+    lane: usize,
     now: Instant,
     is_woken: bool,
     is_catch_up_due: bool,
@@ -85,87 +85,92 @@ impl Account for Memory {
 }
 
 impl Watching {
-    pub(crate) fn with_repairs(mut self, is_on: bool) -> Watching {
-        if is_on {
-            self.subscriber.wait_for_repairs();
-        }
-        self
-    }
-
-    pub(crate) fn new(options: Options, member: u64) -> Watching {
-        let feed = Arc::new(Feed::with_backlog(1, 0, BACKLOG));
-        let watchers = Watchers::new(options, ChaCha8Rng::seed_from_u64(member));
-        let thread = Thread {
-            feed: feed.clone(),
-            now: Instant(0),
-            is_woken: false,
-            is_catch_up_due: false,
-            told: Vec::new(),
-            compacted: 0,
-            unseen: VecDeque::new(),
-            input: WatchInput::Other,
-            steps: None,
-        };
-        Watching {
-            subscriber: Subscriber::new(watchers, feed, LANE),
+    pub(crate) fn new(feed: Arc<Feed>, subscribers: Vec<Subscriber>) -> Watching {
+        let lane = |(lane, subscriber)| Lane {
+            subscriber,
             streams: BTreeSet::new(),
-            memory: Arc::default(),
-            thread,
-        }
-    }
-
-    /// Whether streams that have requested progress hear of new revisions before they ask again.
-    pub(crate) fn set_early_progress(&mut self, is_on: bool) {
-        self.subscriber.set_early_progress(is_on);
+            thread: Thread { lane, ..Thread::default() },
+        };
+        Watching { feed, lanes: subscribers.into_iter().enumerate().map(lane).collect(), memory: Arc::default() }
     }
 
     /// Queues the changes that the apply machine publishes. Never blocks: if too many changes wait, the new ones
     /// are dropped.
     pub(crate) fn publish(&mut self, view: &Arc<View>, changes: &Arc<[Change]>) {
+        self.lanes.iter_mut().for_each(|lane| lane.note(view, changes));
+        self.feed.publish(view, changes).for_each(|lane| self.lanes[lane].thread.is_woken = true);
+    }
+
+    /// The number of steps that [`Watching::work`] can do for published views, and whether other work is due.
+    pub(crate) fn waiting(&self) -> (usize, bool) {
+        let woken = self.lanes.iter().filter(|lane| lane.thread.is_woken);
+        let views = woken.map(|lane| self.feed.waiting(lane.thread.lane) + 1).max().unwrap_or(0);
+        (views, self.lanes.iter().any(|lane| lane.thread.is_catch_up_due || lane.subscriber.owes_early_progress()))
+    }
+
+    pub(crate) fn has_streams(&self) -> bool {
+        self.lanes.iter().any(|lane| !lane.streams.is_empty())
+    }
+
+    pub(crate) fn open(&mut self, now: Instant, stream: StreamId, newest: &Arc<View>) {
+        let (memory, lane) = (self.memory.clone(), self.lane(stream));
+        if lane.streams.is_empty() {
+            // The first view of a process is not published.
+            lane.note(newest, &Arc::default());
+        }
+        lane.streams.insert(stream);
+        lane.step(now, Input::Open { stream });
+        lane.subscriber.set_account(stream, memory);
+    }
+
+    pub(crate) fn close(&mut self, now: Instant, stream: StreamId) {
+        self.lane(stream).streams.remove(&stream);
+        self.lane(stream).step(now, Input::Close { stream });
+    }
+
+    pub(crate) fn request(&mut self, now: Instant, stream: StreamId, request: WatchRequest, newest: i64) {
+        self.lane(stream).step(now, Input::Request { stream, request, newest });
+    }
+
+    pub(crate) fn taken(&mut self, now: Instant, stream: StreamId, charge: usize) {
+        self.lane(stream).step(now, Input::Taken { stream, charge });
+    }
+
+    pub(crate) fn work(&mut self, now: Instant, count: usize, newest: &Arc<View>) {
+        self.lanes.iter_mut().for_each(|lane| lane.work(now, count, newest));
+    }
+
+    pub(crate) fn tick(&mut self, now: Instant) {
+        self.lanes.iter_mut().filter(|lane| !lane.streams.is_empty()).for_each(|lane| lane.step(now, Input::Tick));
+    }
+
+    /// The responses since the last call. Those of a stream are in order.
+    pub(crate) fn take_told(&mut self) -> impl Iterator<Item = StreamResponse> {
+        self.lanes.iter_mut().flat_map(|lane| lane.thread.told.drain(..))
+    }
+
+    pub(crate) fn take_facts(&mut self) -> impl Iterator<Item = Fact<'static>> {
+        self.lanes.iter_mut().flat_map(|lane| lane.thread.steps.get_or_insert_default().drain(..)).map(Fact::Watch)
+    }
+
+    fn lane(&mut self, stream: StreamId) -> &mut Lane {
+        let count = self.lanes.len() as u64;
+        &mut self.lanes[(stream % count) as usize]
+    }
+}
+
+impl Lane {
+    fn note(&mut self, view: &View, changes: &Arc<[Change]>) {
         let thread = &mut self.thread;
         thread.compacted = view.compact_rev();
         if self.streams.is_empty() {
             thread.unseen.clear();
         }
         thread.unseen.push_back(Unseen { revision: view.rev(), compacted: thread.compacted, changes: changes.clone() });
-        thread.is_woken |= thread.feed.publish(view, changes).contains(LANE);
-    }
-
-    /// The number of steps that [`Watching::work`] can do for published views, and whether other work is due.
-    pub(crate) fn waiting(&self) -> (usize, bool) {
-        let views = if self.thread.is_woken { self.thread.feed.waiting(LANE) + 1 } else { 0 };
-        (views, self.thread.is_catch_up_due || self.subscriber.owes_early_progress())
-    }
-
-    pub(crate) fn has_streams(&self) -> bool {
-        !self.streams.is_empty()
-    }
-
-    pub(crate) fn open(&mut self, now: Instant, stream: StreamId, newest: &Arc<View>) {
-        if self.streams.is_empty() {
-            // The first view of a process is not published.
-            self.publish(newest, &Arc::default());
-        }
-        self.streams.insert(stream);
-        self.step(now, Input::Open { stream });
-        self.subscriber.set_account(stream, self.memory.clone());
-    }
-
-    pub(crate) fn close(&mut self, now: Instant, stream: StreamId) {
-        self.streams.remove(&stream);
-        self.step(now, Input::Close { stream });
-    }
-
-    pub(crate) fn request(&mut self, now: Instant, stream: StreamId, request: WatchRequest, newest: i64) {
-        self.step(now, Input::Request { stream, request, newest });
-    }
-
-    pub(crate) fn taken(&mut self, now: Instant, stream: StreamId, charge: usize) {
-        self.step(now, Input::Taken { stream, charge });
     }
 
     /// Processes the first `count` entries of the queue, and then does one step of catching up if that is due.
-    pub(crate) fn work(&mut self, now: Instant, count: usize, newest: &Arc<View>) {
+    fn work(&mut self, now: Instant, count: usize, newest: &Arc<View>) {
         self.thread.now = now;
         if self.thread.is_woken {
             self.thread.is_woken = self.subscriber.work(now, count, &mut self.thread);
@@ -176,19 +181,6 @@ impl Watching {
         if std::mem::take(&mut self.thread.is_catch_up_due) {
             self.step(now, Input::CatchUp(newest.clone()));
         }
-    }
-
-    pub(crate) fn tick(&mut self, now: Instant, _newest: &Arc<View>) {
-        self.step(now, Input::Tick);
-    }
-
-    /// The responses since the last call, in order.
-    pub(crate) fn take_told(&mut self) -> Vec<StreamResponse> {
-        std::mem::take(&mut self.thread.told)
-    }
-
-    pub(crate) fn take_facts(&mut self) -> impl Iterator<Item = Fact<'static>> {
-        self.thread.steps.get_or_insert_default().drain(..).map(Fact::Watch)
     }
 
     fn step(&mut self, now: Instant, input: Input) {
@@ -248,6 +240,7 @@ impl Driver for Thread {
         }
         let Some(steps) = &mut self.steps else { return };
         steps.push(WatchStep {
+            lane: self.lane,
             now: self.now,
             input: std::mem::replace(&mut self.input, WatchInput::Other),
             sent: self.told[before..].iter().map(|told| (told.stream, told.response.clone())).collect(),

@@ -1,6 +1,5 @@
 //! The members: their flags and processes, and changes of the membership.
 
-use std::cell::{Cell, RefCell};
 use std::fs::File;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
@@ -8,7 +7,6 @@ use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 use std::rc::Rc;
 
-use lockstep_host::net::port;
 use lockstep_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberRemoveRequest,
     MoveLeaderRequest, RangeRequest, StatusRequest, StatusResponse,
@@ -17,7 +15,6 @@ use lockstep_sim::check::Seen;
 use lockstep_sim::fault::knob::MemberKnob;
 use lockstep_sim::health::{Condition, Health, LinkState};
 use lockstep_sim::knobs::Knobs;
-use tokio::net::{TcpListener, TcpSocket};
 
 use crate::lab::Lab;
 use crate::member::{Member, Place};

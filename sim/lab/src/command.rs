@@ -6,7 +6,6 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use lockstep_sim::program::parse_budget;
 use lockstep_sim::report::Verdict;
 use tokio::time::sleep;
 

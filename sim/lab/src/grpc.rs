@@ -1,7 +1,5 @@
 //! Calls to a member. None is repeated, so that each operation of the history takes effect at most once.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::time::Duration;
 
@@ -14,7 +12,6 @@ use lockstep_proto::etcdserverpb::{
     AuthUserGrantRoleRequest, AuthenticateRequest, AuthenticateResponse,
 };
 use prost::Message;
-use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
 use crate::lab::Lab;

@@ -1,26 +1,21 @@
 //! One run: start the members, let the director play the scenario, bring the cluster to rest, and judge.
 
-use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use lockstep_host::net::dialer::Dialer;
 use lockstep_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
 use lockstep_sim::director::{self, Order};
 use lockstep_sim::history::Outcome;
-use lockstep_sim::knobs::Knobs;
 use lockstep_sim::ops::OpAnswer;
 use lockstep_sim::program::{Artifacts, Progress};
 use lockstep_sim::report::{Report, Run, Verdict};
 use lockstep_sim::scenario::{Scenario, What};
 use lockstep_sim::timeline;
 use tempfile::TempDir;
-use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::{Mutex, Notify};
-use tokio::task::{JoinHandle, JoinSet, LocalSet, spawn_local};
+use tokio::task::{JoinSet, LocalSet, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use crate::command::Running;

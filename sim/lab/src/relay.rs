@@ -14,7 +14,6 @@ use http::{Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
-use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use lockstep_core::member::relay::{Content, Envelope};
 use lockstep_host::net::peer_codec::{self, Decoder, Encoder, MessageDecoder, MsgAppV2Decoder};

@@ -5,13 +5,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use lockstep_core::member::relay::{Content, Envelope};
 use lockstep_proto::raftpb::Message;
 use lockstep_sim::choices::Choices;
 use lockstep_sim::health::LinkState;
 use lockstep_sim::knobs::Knobs;
 use lockstep_sim::network::{Arrival, Fate, Network};
-use prost::Message as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 

@@ -101,7 +101,9 @@ impl NoLeader {
             member.untold_us = now_us;
         }
         let known_lag_us = lag_us.min(now_us - member.untold_us.max(member.faulty_us));
-        if known_lag_us > 5 * election_us && member.watching.values().any(|at_us| now_us > at_us + election_us) {
+        if known_lag_us > 5 * election_us
+            && member.watching.values().any(|at_us| now_us > at_us + election_us + BEAT_US + slack_us)
+        {
             return object("watch stays at a member that lags", format!("it lags by {} ms", lag_us / 1_000));
         }
         if before.leader != 0 || status.leader != 0 {

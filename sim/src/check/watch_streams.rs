@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use lockstep_core::member::apply::Change;
-use lockstep_core::member::watch::{Response, What};
+use lockstep_core::member::watch::{MaybeUnread, Response, What};
 use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::WatchCreateRequest;
 use lockstep_proto::etcdserverpb::watch_create_request::FilterType;
@@ -18,7 +18,7 @@ use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 
 use super::{Checker, Objection, PerMember, Seen, object};
 use crate::facts::{Fact, WatchInput, WatchStep};
-use crate::knobs::Knobs;
+use crate::knobs::{Knobs, MOST_LANES};
 
 /// Compactions wait at least so long for the watchers of a large deletion.
 const SHIELD_MS: u64 = 5_000;
@@ -33,7 +33,7 @@ type History = BTreeMap<i64, Vec<(Bytes, bool)>>;
 pub(super) struct WatchStreams {
     knobs: Knobs,
     history: History,
-    machines: PerMember<Machine>,
+    machines: PerMember<[Machine; MOST_LANES as usize]>,
 }
 
 #[derive(Default)]
@@ -186,7 +186,7 @@ impl Machine {
             (What::Lost(_) | What::Compacted(_), Some(_)) => drop(stream.watchers.remove(&response.watch_id)),
             (What::Events { .. }, _) if is_full && stream.fragments == 0 => return Err("full stream grows"),
             (What::Events { events, more }, Some(watcher)) => {
-                let is_long = events.list().len() > 1 && events.encoded_len() as u64 > knobs.watch_fragment_bytes;
+                let is_long = events.count() > 1 && events.encoded_len() as u64 > knobs.watch_fragment_bytes;
                 if if watcher.request.fragment { is_long } else { *more } {
                     return Err("wrong fragments");
                 }
@@ -267,11 +267,16 @@ impl Checker for WatchStreams {
             Seen::Made { revision, events } => {
                 self.history.insert(*revision, events.iter().map(|kv| (kv.key.clone(), kv.version == 0)).collect());
             }
-            Seen::Ended { member } => *self.machines.of(*member) = Machine::default(),
-            Seen::Within { member, fact: Fact::FaultyDisk } => self.machines.of(*member).has_faulty_disk = true,
-            Seen::Within { member, fact: Fact::Installed } => self.machines.of(*member).safe_until_ms = Some(0),
+            Seen::Ended { member } => *self.machines.of(*member) = Default::default(),
+            Seen::Within { member, fact: Fact::FaultyDisk } => {
+                self.machines.of(*member).iter_mut().for_each(|machine| machine.has_faulty_disk = true);
+            }
+            Seen::Within { member, fact: Fact::Installed } => {
+                self.machines.of(*member).iter_mut().for_each(|machine| machine.safe_until_ms = Some(0));
+            }
             Seen::Within { member, fact: Fact::Watch(step) } => {
-                return self.machines.of(*member).step(step, &self.history, &self.knobs).map_err(|it| it.at(*member));
+                let machine = &mut self.machines.of(*member)[step.lane];
+                return machine.step(step, &self.history, &self.knobs).map_err(|it| it.at(*member));
             }
             _ => {}
         }

@@ -26,6 +26,7 @@ pub(crate) struct Flags {
 impl SimMember {
     pub(crate) fn with_failover(mut self, knobs: &Knobs) -> SimMember {
         let is_on = |knob| knob > 0 && knobs.plain_member != self.id;
+        self.is_previous = knobs.previous_member == self.id;
         self.failover = Flags {
             early_election: is_on(knobs.early_election),
             propose_again: is_on(knobs.propose_again),

@@ -13,12 +13,13 @@ use lockstep_core::member::apply::{self, Response};
 use lockstep_core::member::auth::{Auth, Identity};
 use lockstep_core::member::boot;
 use lockstep_core::member::driver::{
-    self, ApplyStage, BackendStage, ConsensusStage, Job, LogStage, Snapshots, Stages, ToApply, ToBackend, ToConsensus,
-    ToLog, WaitingReads,
+    self, ApplyStage, BackendStage, ConsensusStage, Job, LogStage, Machines, Snapshots, Stages, ToApply, ToBackend,
+    ToConsensus, ToLog, WaitingReads,
 };
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::hashes::CompactionHashes;
 use lockstep_core::member::jobs::v2_expiry::Expiry;
+use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::membership::{DEFAULT_MAX_LEARNERS, Member, Membership, generation, ids, replica};
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::{Fetch, Input, Persist, Proposal, ReadRequest, Standing, Status, Yielded};
@@ -56,6 +57,8 @@ mod wires;
 
 const COMPACT_REVISIONS: Tunable = Tunable::new(1_000, 4);
 const BATCH_OPERATIONS: Tunable = Tunable::new(10_000, 24);
+/// Simulated members have far fewer changes than a server, so their lanes fall behind sooner.
+const LANE_BACKLOG: usize = 16;
 
 /// The configuration of the members of a simulated cluster.
 #[derive(Clone, Debug)]
@@ -75,6 +78,9 @@ pub struct Setup {
     pub copy_step_bytes: usize,
     pub quota_bytes: Option<u64>,
     pub watch: watch::Options,
+    /// The number of threads that serve watch streams.
+    pub lanes: usize,
+    pub early_progress: bool,
     pub lease: lease::Settings,
     /// The member joins an existing cluster: its log is empty, without the bootstrap entries.
     pub joins: bool,
@@ -106,6 +112,8 @@ impl Default for Setup {
             copy_step_bytes: 4 << 10,
             quota_bytes: None,
             watch: watch::Options::default(),
+            lanes: 1,
+            early_progress: false,
             lease: lease::Settings::new(1_000),
             joins: false,
             forces_new_cluster: false,
@@ -225,6 +233,8 @@ pub struct SimMember {
     failover: failover::Flags,
     /// `--replica`.
     pub(crate) has_replica_flag: bool,
+    /// It announces what the previous release knows.
+    pub(crate) is_previous: bool,
     has_slow_transfers: bool,
     repairs_rows: bool,
     /// A compaction has met a damaged page, in this process or an earlier one.
@@ -323,6 +333,7 @@ impl SimMember {
             limits: Default::default(),
             failover: Default::default(),
             has_replica_flag: false,
+            is_previous: false,
             has_slow_transfers: false,
             repairs_rows: false,
             may_have_left_rows: false,
@@ -410,31 +421,35 @@ impl SimMember {
         if let Some(bytes) = self.setup.backlog_bytes {
             booted.consensus.set_backlog_bytes(bytes);
         }
-        booted.consensus.set_priority(self.setup.priority);
-        booted.consensus.set_early_election(self.failover.early_election);
-        booted.consensus.set_propose_again(self.failover.propose_again);
-        booted.consensus.set_nonce(self.setup.nonce);
-        booted.applier.set_portions(apply::Portions {
-            compact_revisions: COMPACT_REVISIONS.get(),
-            batch_operations: BATCH_OPERATIONS.get(),
-        });
-        booted.applier.set_quota(self.setup.quota_bytes);
-        booted.applier.set_max_learners(Some(DEFAULT_MAX_LEARNERS));
-        if self.has_replica_flag {
-            booted.applier.set_replica(self.id);
-        }
-        booted.applier.set_deferring(Some(if self.limits.sweep_keys == 0 {
-            fair::SWEEP_KEYS
-        } else {
-            self.limits.sweep_keys
-        }));
-        let epoch = booted.epoch;
-        let Stages { consensus, log, mut apply, backend, first } = Stages::start(booted, snapshots.clone());
-        let (wait_ms, small_wait_ms) = match self.limits.commit_ms {
+        let (wait_ms, small_batch_wait_ms) = match self.limits.commit_ms {
             0 => (driver::BATCH_WAIT_MS, driver::SMALL_BATCH_WAIT_MS),
             wait_ms => (wait_ms, 0),
         };
-        apply.let_small_batches_wait(small_wait_ms);
+        let settings = driver::Settings {
+            nonce: self.setup.nonce,
+            leader_priority: self.setup.priority,
+            early_election: self.failover.early_election,
+            propose_again: self.failover.propose_again,
+            quota_bytes: self.setup.quota_bytes,
+            is_replica: self.has_replica_flag,
+            max_learners: DEFAULT_MAX_LEARNERS,
+            // No simulated member is an etcd.
+            min_lease_ttl_s: 1,
+            sweep_keys: if self.limits.sweep_keys == 0 { fair::SWEEP_KEYS } else { self.limits.sweep_keys },
+            portions: apply::Portions {
+                compact_revisions: COMPACT_REVISIONS.get(),
+                batch_operations: BATCH_OPERATIONS.get(),
+            },
+            small_batch_wait_ms,
+            lanes: self.setup.lanes,
+            lane_backlog: LANE_BACKLOG,
+            watch: self.setup.watch,
+            early_progress: self.setup.early_progress,
+            auto_repair: self.repairs_rows,
+        };
+        let epoch = booted.epoch;
+        let Machines { stages, feed, lanes } = Machines::build(booted, &settings, snapshots.clone());
+        let Stages { consensus, log, apply, backend, first } = stages;
         let view = apply.applier().view();
         self.process = Some(Process {
             consensus,
@@ -462,7 +477,7 @@ impl SimMember {
             proposed: BTreeMap::new(),
             relay: self.failover.relay.then(|| Relay::new(self.id, self.setup.raft.election_ticks as u64)),
             turns: turns::Turns::new(self.limits),
-            watching: Watching::new(self.setup.watch, self.id).with_repairs(self.repairs_rows),
+            watching: Watching::new(feed, lanes),
             keeping: Keeping::new(self.setup.lease),
             v2_expiry: Expiry::default(),
             v2_due: None,
@@ -543,6 +558,9 @@ impl SimMember {
     pub(crate) fn publish(&mut self, machine: u64, expires: Instant) -> Option<u64> {
         let (name, client_urls) = (format!("m{machine}"), vec![format!("http://m{machine}:2379")]);
         let mut request = generation::publication(self.id, Attributes { name, client_urls }, false);
+        if self.is_previous {
+            request.announcement = Some(generation::announcement(Generation::PREVIOUS, false));
+        }
         self.membership()?.sign(&mut request);
         if self.has_replica_flag {
             replica::declare(&mut request, true);

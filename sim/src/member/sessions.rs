@@ -7,8 +7,9 @@ use lockstep_core::member::lease::serve::{Renewals, Unable};
 use lockstep_core::member::lease::{self, Renewal, TimeToLive};
 use lockstep_core::member::membership::ids;
 use lockstep_core::member::raft::{Input, ReadRequest};
+use lockstep_core::member::watch::{MaybeUnread, Response, What};
 use lockstep_core::mvcc::View;
-use lockstep_core::mvcc::read::Read;
+use lockstep_core::mvcc::read::{Error, Read};
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, LeaseTimeToLiveResponse, WatchRequest};
 
@@ -24,10 +25,6 @@ impl SimMember {
     }
 
     // Watches.
-
-    pub(crate) fn set_early_progress(&mut self, is_on: bool) {
-        self.process.iter_mut().for_each(|process| process.watching.set_early_progress(is_on));
-    }
 
     pub(crate) fn open_watch(&mut self, stream: u64) -> Vec<Event> {
         self.watch(|watching, now, view| watching.open(now, stream, view))
@@ -46,7 +43,17 @@ impl SimMember {
         self.watch(|watching, now, _| watching.taken(now, stream, charge))
     }
 
-    /// The watch machine processes the first `count` views in its queue, and does one step of catching up watchers.
+    /// Reads the events of a large revision, as the connection of a stream does when it sends them.
+    pub(crate) fn read_events(&self, response: &mut Response) -> Result<(), Error> {
+        if let What::Events { events, .. } = &mut response.what
+            && let Some((unread, newest)) = events.unread().zip(self.view())
+        {
+            *events = Arc::new(unread.read(|| newest)?);
+        }
+        Ok(())
+    }
+
+    /// Each watch machine processes the first `count` views in its queue, and does one step of catching up watchers.
     pub(crate) fn watch_work(&mut self, count: usize) -> Vec<Event> {
         self.watch(|watching, now, view| watching.work(now, count, view))
     }
@@ -60,13 +67,13 @@ impl SimMember {
                 return Vec::new();
             }
         }
-        self.watch(|watching, now, view| watching.tick(now, view))
+        self.watch(|watching, now, _| watching.tick(now))
     }
 
     fn watch(&mut self, what: impl FnOnce(&mut Watching, Instant, &Arc<View>)) -> Vec<Event> {
         let Some(process) = &mut self.process else { return Vec::new() };
         what(&mut process.watching, self.now, &process.view);
-        self.events.extend(process.watching.take_told().into_iter().map(Event::Watch));
+        self.events.extend(process.watching.take_told().map(Event::Watch));
         self.take_events()
     }
 

@@ -12,7 +12,6 @@ use super::scenario_file::{ScenarioArgs, scenarios_in};
 use super::series::Series;
 use super::{CommandError, Console, Outcome};
 use crate::knobs::Knobs;
-use crate::report::Verdict;
 use crate::scenario::{Expect, Scenario};
 use crate::world::Options;
 

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use super::options::{WorldArgs, write_file};
 use super::output::{Format, Keep, Source, play};
 use super::{Console, Outcome};
-use crate::report::Verdict;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {

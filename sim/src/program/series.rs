@@ -10,7 +10,6 @@ use super::progress_bar::Progress;
 use super::tally::Limits;
 use super::{CommandError, Console};
 use crate::figures::{Figures, percentile};
-use crate::report::Verdict;
 use crate::scenario::Scenario;
 
 #[derive(Default)]

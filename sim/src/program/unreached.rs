@@ -16,8 +16,6 @@ const UNREACHED: &[&str] = &[
     "corruption noticed in a running store",
     "rows left by a compaction because of a damaged page",
     "watcher canceled because its events cannot be read",
-    // Simulated streams keep the events of large revisions in memory. `tests/core/alone/feed.rs` does not.
-    "large revision outlined",
     // The disk must fail for the copy of a defragmentation, but not for the store in the same commit.
     "commit not repeated in the copy of the store",
 ];

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use lockstep_core::member::apply::{Response, range};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::leaderless::Leadership;
+use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::queue::{Attempts, Contender, Input, Request, Won, step_in_cluster};
 use lockstep_core::member::watch;
 use lockstep_core::mvcc::View;
@@ -113,9 +114,12 @@ impl LockCalls {
                 let has_leader = site.machines[&member].member.leadership() != Leadership::Missing;
                 (request, Input::Failed { message, has_leader })
             }
-            Step::Heard { request, response } if self.open.contains_key(&request) => {
+            Step::Heard { request, mut response } if self.open.contains_key(&request) => {
                 watches.at_member(site, member, |at| at.watch_taken(request, response.charge));
-                (request, Input::Watched(response.to_message(Default::default())))
+                match site.machines[&member].member.read_events(&mut response) {
+                    Ok(()) => (request, Input::Watched(response.to_message(Default::default()))),
+                    Err(error) => (request, Input::Failed { message: error.to_string(), has_leader: true }),
+                }
             }
             Step::Heard { .. } => return Ok(()),
             Step::Canceled { number } => match self.open.iter().find(|(_, call)| call.number == number) {
@@ -127,9 +131,12 @@ impl LockCalls {
         if let Some(attempts) = self.attempts.get(&(member, call.number)) {
             call.contender.learn(attempts);
         }
-        let effects = step_in_cluster(&mut call.contender, true, input.clone());
+        // The members of a scenario may publish nothing.
+        let do_all_claim = site.knobs.publish == 0
+            || site.machines[&member].member.membership().is_some_and(|it| Generation::ClaimedKeys.is_known_to_all(it));
+        let effects = step_in_cluster(&mut call.contender, do_all_claim, input.clone());
         let (number, is_done) = (call.number, call.contender.is_done());
-        site.tell(member, Fact::CallSteps { number, input: &input, effects: &effects, is_done });
+        site.tell(member, Fact::CallSteps { number, input: &input, effects: &effects, is_done, do_all_claim });
         if let Some(answer) = effects.answer {
             self.lock_answered(site, clients, &call, answer)?;
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::fault;
-use crate::knobs::{Knobs, LEAST_PHASE_MS, Profile};
+use crate::knobs::{Knobs, LEAST_PHASE_MS, MOST_LANES, Profile};
 use crate::random::{Purpose, Random};
 use crate::scenario::MOST_MEMBERS;
 
@@ -28,6 +28,7 @@ const NO_PRE_VOTE_PERMILLE: u64 = 100;
 const FAILOVER_PERMILLE: u64 = 850;
 /// One member without all three.
 const PLAIN_MEMBER_PERMILLE: u64 = 200;
+const PREVIOUS_MEMBER_PERMILLE: u64 = 100;
 const REPAIR_PERMILLE: u64 = 400;
 /// A run with repairs has some of these faults, and mostly few others.
 const REPAIRED_FAULTS: [&str; 4] = ["rot-store", "rot-wal", "corrupt", "wipe"];
@@ -170,6 +171,8 @@ impl Knobs {
         }
         drawn.plain_member = if r.permille(PLAIN_MEMBER_PERMILLE) { r.between(1, members) } else { 0 };
         drawn.faults.extend(r.permille(500).then(|| fault::reset::KIND.name.to_owned()));
+        drawn.watch_lanes = *r.pick(&[1, 2, 2, MOST_LANES]);
+        drawn.previous_member = if r.permille(PREVIOUS_MEMBER_PERMILLE) { r.between(1, members) } else { 0 };
         match profile {
             Profile::Swarm => drawn.with_repairs(&mut Random::new(seed.rotate_left(32), Purpose::Knobs)),
             Profile::Calm => Knobs { clients: drawn.clients, ..plain },

@@ -12,6 +12,7 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::leaderless::{Leadership, StreamTimer};
 use lockstep_core::member::watch::{Response, What as Sent};
 use lockstep_core::mvcc::read::Read;
+use lockstep_core::ports::clock::Instant;
 use lockstep_core::sometimes;
 use lockstep_proto::mvccpb::Event;
 
@@ -50,6 +51,8 @@ struct Stream {
     rights: WatchedKeys,
     member: u64,
     boot: u64,
+    /// By the member's clock.
+    opened: Instant,
     watchers: BTreeSet<u64>,
     slow_us: u64,
     sent: u64,
@@ -157,10 +160,9 @@ impl Watches {
         self.opened += 1;
         let (stream, boot) = (self.opened, site.boot_of(member));
         let by = clients.identify(site, client, member);
-        self.streams.insert(stream, Stream { client, by, member, boot, ..Stream::default() });
+        self.streams
+            .insert(stream, Stream { client, by, member, boot, opened: site.clock_of(member), ..Stream::default() });
         site.trace.line(site.now_us, format_args!("client {client} opens stream {stream} at {member:x}"));
-        let is_early = site.knobs.watch_early_progress > 0;
-        site.machine(member).member.set_early_progress(is_early);
         self.at_member(site, member, |at| at.open_watch(stream));
         stream
     }
@@ -273,7 +275,7 @@ impl Watches {
             if site.machine(member).member.leadership() != Leadership::Missing {
                 return self.resume(site, clients, (client, member), names);
             }
-            say_no_leader(site, member, &names)?;
+            end_watchers(site, member, &names, EtcdError::NoLeader)?;
         }
         names.into_iter().for_each(|name| clients.watcher_broke(site, client, name));
         Ok(())
@@ -282,11 +284,16 @@ impl Watches {
     /// Handles a tick of this member, which may end the streams that require a leader.
     pub(super) fn check_leader(&mut self, site: &mut Site, clients: &mut Clients, member: u64) -> Result<(), Failure> {
         let (at, timer) = (&site.machines[&member].member, self.timers.entry(member).or_default());
-        let is_behind = at.standing().is_some_and(|standing| standing.is_behind);
-        let election_ms = at.election_ticks() * site.knobs.heartbeat_ms;
-        let must_end = timer.ends_streams(site.clock_of(member), at.leadership(), is_behind, election_ms);
-        for (stream, client) in self.streams_at(member, |stream| must_end && clients.go.contains(&stream.client)) {
-            say_no_leader(site, member, &self.streams[&stream].watchers)?;
+        let (standing, election_ms) =
+            (at.standing().unwrap_or_default(), at.election_ticks() * site.knobs.heartbeat_ms);
+        let ending = timer.tick(site.clock_of(member), at.leadership(), &standing, election_ms);
+        // A member that diverts its clients closes their connections.
+        let ends = |stream: &Stream| {
+            ending.is_some_and(|it| it.includes(stream.opened)) || standing.is_behind && standing.diverts_clients
+        };
+        for (stream, client) in self.streams_at(member, |stream| ends(stream) && clients.go.contains(&stream.client)) {
+            let error = ending.map_or(EtcdError::Stopped, |ending| ending.error);
+            end_watchers(site, member, &self.streams[&stream].watchers, error)?;
             self.close_stream(site, stream).into_iter().for_each(|name| clients.watcher_broke(site, client, name));
         }
         Ok(())
@@ -319,9 +326,18 @@ impl Watches {
         site: &mut Site,
         clients: &mut Clients,
         stream: u64,
-        response: Response,
+        mut response: Response,
     ) -> Result<(), Failure> {
         let Some(known) = self.streams.get_mut(&stream) else { return Ok(()) };
+        if let Err(error) = site.machines[&known.member].member.read_events(&mut response) {
+            let client = known.client;
+            if !site.machines[&known.member].may_fail() {
+                let story = format!("member {} cannot read the events of stream {stream}: {error}", known.member);
+                return Err(Failure { checker: "watch-streams", place: "canceled although the disk is sound", story });
+            }
+            self.close_stream(site, stream).into_iter().for_each(|name| clients.watcher_broke(site, client, name));
+            return Ok(());
+        }
         known.taken_us = if self.all_are_quick { site.now_us } else { known.taken_us.max(site.now_us) + known.slow_us };
         known.untaken += response.charge;
         if response.watch_id == -1 {
@@ -453,8 +469,8 @@ impl Watches {
     }
 }
 
-fn say_no_leader(site: &mut Site, member: u64, watchers: &BTreeSet<u64>) -> Result<(), Failure> {
-    site.say(&format!("{member:x} ends watchers {watchers:?}: no leader"));
-    let event = WatchEvent::Refused { error: EtcdError::NoLeader.message() };
+fn end_watchers(site: &mut Site, member: u64, watchers: &BTreeSet<u64>, error: EtcdError) -> Result<(), Failure> {
+    site.say(&format!("{member:x} ends watchers {watchers:?}: {error}"));
+    let event = WatchEvent::Refused { error: error.message() };
     watchers.iter().try_for_each(|&watcher| site.show(&Seen::Watch { watcher, member, event }))
 }

@@ -54,7 +54,8 @@ pub(crate) mod salvage;
 pub(crate) mod transformer;
 
 pub use file::Snapshot;
+pub use lockstep_core::member::replay;
 pub(crate) use lockstep_host::datadir::etcd_dir;
-pub use lockstep_host::datadir::{directory, file, import, prepared, replay, swap};
+pub use lockstep_host::datadir::{directory, file, import, prepared, swap};
 pub(crate) use lockstep_host::datadir::{fence, leftovers};
 pub use restore::{Event, Request, restore};

@@ -32,6 +32,7 @@ use lockstep_core::member::apply::v2;
 use lockstep_core::member::lease::min_ttl_s;
 use lockstep_core::member::membership::history;
 use lockstep_core::member::repair::with_doctor;
+use lockstep_core::member::replay::{self, Replay};
 use lockstep_core::mvcc::Bucket;
 use lockstep_core::ports::disk::Disk;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
@@ -41,7 +42,6 @@ use super::damage::Damage;
 use super::directory::MEMBER;
 use super::file::{self, Snapshot, Watched, reason};
 use super::prepared::Origin;
-use super::replay::{self, Replay};
 
 /// The maximum number of log entries in a chunk. Only one chunk is in memory at a time.
 const CHUNK_ENTRIES: usize = 1_000;

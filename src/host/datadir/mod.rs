@@ -4,7 +4,6 @@
 //! import      creates a data directory from that of a stopped etcd
 //! etcd_dir    reads etcd's data directories and the folders of `etcdctl backup`
 //! prepared    converts the data of a running etcd for a later import
-//! replay      applies log entries to a store
 //! swap        exchanges the files of one program for those of the other
 //! leftovers   deals with the files of earlier runs before a swap
 //! fence       keeps etcd from starting on Lockstep's files
@@ -23,5 +22,4 @@ pub mod import;
 pub mod leftovers;
 pub mod prepared;
 pub mod replaced;
-pub mod replay;
 pub mod swap;

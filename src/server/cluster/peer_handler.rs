@@ -10,7 +10,7 @@ use lockstep_core::member::driver::unless_diverged;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::corruption::Landmark;
 use lockstep_core::member::lease::serve::Unable;
-use lockstep_core::member::membership::border::{Claim, Known};
+use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::{Member, Membership, replica};
 use lockstep_core::member::raft::Input;
 use lockstep_core::mvcc::read::Revision;
@@ -320,7 +320,7 @@ impl peer::Handler for PeerHandler {
 
     fn answered(&self, peer: u64, theirs: Option<&Claim>) -> Option<Claim> {
         let own = self.guard.answered(peer, theirs);
-        if theirs.is_some_and(|theirs| theirs.peer == Known::Removed && theirs.history.succeeds(own.history)) {
+        if theirs.is_some_and(|theirs| own.is_left_out_by(theirs)) {
             self.replaced();
         }
         Some(own)

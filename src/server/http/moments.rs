@@ -33,16 +33,15 @@ async fn page(State(node): State<Arc<Node>>, RawQuery(query): RawQuery) -> Respo
 
 fn answer(node: &Node, query: &str) -> Option<Value> {
     let (all, mut doubts) = (node.views.moments(), node.views.doubts());
-    let (now, moments) = (doubts.unix_ms(), doubts.after_replay(&all));
+    let now = doubts.unix_ms(|| node.views.read_clocks());
     match query.split_once('=')? {
         ("time", unix_ms) => {
             let unix_ms = i64::try_from(unix_ms.parse::<u64>().ok()?).unwrap_or(i64::MAX);
-            let as_shown = moments.iter().rfind(|moment| moment.unix_ms as i64 <= unix_ms);
-            let earlier = moments.partition_point(|moment| doubts.steady_unix_ms(*moment) <= Some(unix_ms));
+            let at = doubts.at_time(&all, unix_ms);
             Some(json!({
-                "revision": as_shown.map(|moment| moment.revision),
-                "steady": moments[..earlier].last().map(|moment| moment.revision),
-                "current": doubts.was_current(unix_ms),
+                "revision": at.revision,
+                "steady": at.steady,
+                "current": at.was_current,
                 "blur_ms": all.blur_ms(unix_ms as u64),
                 "now": now,
                 "jumped": doubts.has_jumped(),
@@ -53,10 +52,8 @@ fn answer(node: &Node, query: &str) -> Option<Value> {
         ("revisions", list) if list.split(',').count() <= MOST_REVISIONS => {
             let (mut times, mut steady, mut current) = (Vec::new(), Vec::new(), Vec::new());
             for revision in list.split(',') {
-                let revision: i64 = revision.parse().ok()?;
-                let at = moments.partition_point(|moment| moment.revision < revision);
-                let moment = moments.get(at).filter(|_| at > 0);
-                let steady_unix_ms = moment.and_then(|moment| doubts.steady_unix_ms(*moment));
+                let moment = doubts.moment_of(&all, revision.parse().ok()?);
+                let steady_unix_ms = moment.and_then(|moment| doubts.steady_unix_ms(moment));
                 times.push(moment.map(|moment| moment.unix_ms));
                 steady.push(steady_unix_ms);
                 current.push(steady_unix_ms.is_some_and(|unix_ms| doubts.was_current(unix_ms)));

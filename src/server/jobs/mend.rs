@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockstep_core::member::life_cycle::force::spends_flag;
+use lockstep_core::member::life_cycle::old_copy_reason;
 use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::membership::{Member, Membership};
 use lockstep_core::member::repair::files::{Files, Peers};
 use lockstep_core::member::repair::helper::Help;
+use lockstep_core::member::repair::rejoin::Heard;
 use lockstep_core::member::repair::rounds::{Action, Cluster, Outcome, Rounds, is_sound};
 use lockstep_core::member::repair::rows::{Answer, Question};
-use lockstep_core::member::repair::{Cause, WANTED_BACK, rejoin};
+use lockstep_core::member::repair::{Cause, WANTED_BACK};
 use prost::Message;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout_at};
@@ -126,14 +128,12 @@ pub(crate) async fn keep_notes(node: Arc<Node>, files: Files, has_force_flag: bo
 /// `is_awaited` is what its peers have told.
 pub(crate) async fn rejoin_if_superseded(node: &Node, is_awaited: bool, restart: &Restart) {
     let membership = node.membership();
-    if is_awaited || membership.is_awaited(node.member_id) {
-        return restart(Cause::OldCopy(None), "this member began to rejoin while it lacked this data directory");
-    }
-    let Some(own) = membership.member(node.member_id) else { return };
-    let others = membership.members().filter(|peer| *peer != own);
-    let heard = join_all(others.map(|peer| listen_to(&node.dialer, &peer.peer_urls)));
-    if heard.await.iter().any(|heard| rejoin::is_superseded(node.cluster_id, membership.history(), own, heard)) {
-        let reason = "this member has rejoined under another ID since it last ran on this data directory";
+    let local = Local { member_id: node.member_id, cluster_id: node.cluster_id };
+    let reason = |heard: &[Heard]| old_copy_reason(local, &membership, is_awaited, heard);
+    let others = membership.members().filter(|peer| peer.id != node.member_id);
+    let must_ask = reason(&[]).is_none() && membership.member(node.member_id).is_some();
+    let heard = join_all(others.filter(|_| must_ask).map(|peer| listen_to(&node.dialer, &peer.peer_urls))).await;
+    if let Some(reason) = reason(&heard) {
         restart(Cause::OldCopy(None), reason);
     }
 }

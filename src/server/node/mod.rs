@@ -10,7 +10,6 @@
 //! cluster_state the leader, the members and their progress
 //! lifecycle     whether the member serves, stops, or was removed
 //! views         the views of the store, and all that follows their publication
-//! doubts        what can make the times of revisions wrong
 //! registries    the registries of all threads
 //! registry      matches responses of the member to waiting requests
 //! batch         the requests or answers of a registry that change threads together
@@ -41,7 +40,6 @@ mod attachments;
 mod batch;
 mod clearance;
 pub(crate) mod cluster_state;
-mod doubts;
 mod fairness;
 mod heap;
 pub(crate) mod leases;

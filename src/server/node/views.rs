@@ -4,17 +4,18 @@
 use std::sync::Arc;
 
 use lockstep_core::member::apply::Change;
+use lockstep_core::member::doubts::{Doubts, Reading};
 use lockstep_core::member::driver::Confirmed;
 use lockstep_core::member::jobs::hashes::CompactionHashes;
 use lockstep_core::member::moments::{Moment, Moments};
 use lockstep_core::member::watch::Feed;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
+use lockstep_core::ports::clock::Instant as Monotonic;
 use lockstep_core::ports::clock::Instant;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::attachments::Attachments;
-use super::doubts::Doubts;
 use super::published::Published;
 use super::watching::Watching;
 
@@ -26,6 +27,8 @@ pub(crate) struct Views {
     attachments: Attachments,
     moments: Mutex<Moments>,
     doubts: Mutex<Doubts>,
+    /// The zero of their monotonic clock.
+    began: std::time::Instant,
     compaction_hashes: CompactionHashes,
 }
 
@@ -38,7 +41,11 @@ impl Views {
             watching,
             attachments: Attachments::default(),
             moments: Mutex::default(),
-            doubts: Mutex::new(Doubts::new()),
+            doubts: Mutex::new(Doubts::new(Reading {
+                unix_ms: lockstep_host::text::time::unix_ms(),
+                now: Monotonic(0),
+            })),
+            began: std::time::Instant::now(),
             compaction_hashes: CompactionHashes::default(),
         }
     }
@@ -56,6 +63,13 @@ impl Views {
     /// A caller that also needs the moments locks those first.
     pub(crate) fn doubts(&self) -> MutexGuard<'_, Doubts> {
         self.doubts.lock()
+    }
+
+    pub(crate) fn read_clocks(&self) -> Reading {
+        Reading {
+            unix_ms: lockstep_host::text::time::unix_ms(),
+            now: Monotonic(self.began.elapsed().as_millis() as u64),
+        }
     }
 
     pub(crate) fn compaction_hashes(&self) -> &CompactionHashes {
@@ -95,7 +109,7 @@ impl Views {
         self.moments.lock().record(Moment {
             index: view.applied_index(),
             revision: view.rev(),
-            unix_ms: self.doubts().date(view.applied_index()),
+            unix_ms: self.doubts().date(view.applied_index(), || self.read_clocks()),
         });
         self.attachments.follow(changes);
         let ready = self.published.publish(view.clone(), view.applied_index(), move |before| {

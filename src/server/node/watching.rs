@@ -1,7 +1,7 @@
 //! Delivers the member's published changes to watch streams. Each thread that serves clients has its own
 //! [`Watching`].
 //!
-//! The core's [`Feed`] decides which of these threads get a published view. The apply thread wakes only those, and
+//! The core's `Feed` decides which of these threads get a published view. The apply thread wakes only those, and
 //! never waits for them.
 //!
 //! The streams of a thread and its [`Watching::run`] task share a state machine ([`Subscriber`]) behind a lock. They
@@ -15,15 +15,13 @@ use std::task::Waker;
 use std::time::Duration;
 
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::leaderless::{Leadership, StreamTimer};
+use lockstep_core::member::leaderless::StreamTimer;
 use lockstep_core::member::watch::{
-    Driver, Effect, Feed, Input, MaybeUnread, Options, Response, StreamId, Subscriber, Totals, Watchers, What,
+    Driver, Effect, Input, MaybeUnread, Response, StreamId, Subscriber, Totals, Watchers, What,
 };
 use lockstep_core::ports::clock::{Clock, Instant};
 use lockstep_proto::etcdserverpb::WatchRequest;
 use parking_lot::Mutex;
-use rand_chacha::ChaCha8Rng;
-use rand_core::SeedableRng;
 use tokio::sync::Notify;
 
 use super::Clearance;
@@ -32,20 +30,6 @@ use super::threads::{Fatal, RealClock, spawn_task};
 use crate::connection::limits::Account;
 use crate::node::Node;
 use crate::pool::workers::Workers;
-
-/// The settings that the [`Watching`]s of all threads share.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Setup {
-    pub options: Options,
-    /// The seed for the random jitter of progress notifications. Each thread derives its own sequence of random
-    /// numbers from this seed.
-    pub seed: u64,
-    pub election_ms: u64,
-    /// `--auto-repair`.
-    pub repairs_rows: bool,
-    /// `--watch-progress-early-interval`, if it is set.
-    pub early_progress: Option<Duration>,
-}
 
 /// After so many views, the thread's connections get a turn to send the events.
 const VIEWS_IN_TURN: usize = 64;
@@ -119,15 +103,13 @@ pub(crate) enum Taken {
 }
 
 impl Watching {
-    fn new(lane: usize, feed: Arc<Feed>, setup: Setup, clock: RealClock) -> Arc<Watching> {
-        let mut rng = ChaCha8Rng::seed_from_u64(setup.seed);
-        rng.set_stream(lane as u64);
-        let mut subscriber = Subscriber::new(Watchers::new(setup.options, rng), feed, lane);
-        if setup.repairs_rows {
-            subscriber.wait_for_repairs();
-        }
-        subscriber.leave_large_revisions_unread();
-        subscriber.set_early_progress(setup.early_progress.is_some());
+    fn new(
+        lane: usize,
+        subscriber: Subscriber,
+        clock: RealClock,
+        election_ms: u64,
+        early_progress: Option<Duration>,
+    ) -> Arc<Watching> {
         let state =
             State { subscriber, streams: Streams::default(), leaderless: StreamTimer::default(), is_stopped: false };
         Arc::new(Watching {
@@ -139,8 +121,8 @@ impl Watching {
             tick: Notify::new(),
             early: Notify::new(),
             clock,
-            election_ms: setup.election_ms,
-            early_progress: setup.early_progress,
+            election_ms,
+            early_progress,
         })
     }
 
@@ -316,16 +298,10 @@ impl Watching {
         let now = self.clock.now();
         state.step(self, now, Input::Tick);
         let (leadership, standing) = (node.cluster.leadership(), node.cluster.standing());
-        // A diverted client loses its connection anyway.
-        let is_behind = standing.is_behind && !standing.diverts_clients;
-        if state.leaderless.ends_streams(now, leadership, is_behind, self.election_ms) {
-            // Clients take `no leader` as final, and list all keys again. After any other `Unavailable`, they resume.
-            let has_none = leadership == Leadership::Missing;
-            let error = if has_none { EtcdError::NoLeader } else { EtcdError::TimeoutWaitAppliedIndex };
-            // A client without another endpoint comes back, and must not create its watches again at each tick.
-            let is_due = |opened| has_none || now.saturating_since(opened) >= self.election_ms;
-            for outbox in state.streams.outboxes.values_mut().filter(|outbox| outbox.wants_leader.is_some_and(is_due)) {
-                outbox.end(error);
+        let Some(ending) = state.leaderless.tick(now, leadership, &standing, self.election_ms) else { return };
+        for outbox in state.streams.outboxes.values_mut() {
+            if outbox.wants_leader.is_some_and(|opened| ending.includes(opened)) {
+                outbox.end(ending.error);
             }
         }
     }
@@ -411,17 +387,19 @@ impl Node {
     }
 }
 
-/// Creates a [`Watching`] for each thread that has a registry of its own, in the order of these registries, and their
-/// feed. `revision` is that of the newest view.
+/// The number of threads that have a registry of their own.
+pub(crate) fn lanes(workers: &Workers) -> usize {
+    workers.handles().len().min(MAX_REGISTRIES - 1)
+}
+
+/// Creates a [`Watching`] for each of them, in the order of these registries.
 pub(crate) fn open_watching(
-    workers: &Workers,
-    setup: Setup,
+    lanes: Vec<Subscriber>,
     clock: RealClock,
-    revision: i64,
-) -> (Arc<Feed>, Vec<Arc<Watching>>) {
-    let lanes = workers.handles().len().min(MAX_REGISTRIES - 1);
-    let feed = Arc::new(Feed::new(lanes, revision));
-    (feed.clone(), (0..lanes).map(|lane| Watching::new(lane, feed.clone(), setup, clock)).collect())
+    election_ms: u64,
+    early_progress: Option<Duration>,
+) -> Vec<Arc<Watching>> {
+    (0..).zip(lanes).map(|(lane, it)| Watching::new(lane, it, clock, election_ms, early_progress)).collect()
 }
 
 /// Starts the tasks that serve the watch streams, one for each [`Watching`].

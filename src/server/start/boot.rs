@@ -7,9 +7,9 @@ use futures_util::future::join_all;
 use lockstep_core::member::boot::{self, Booted};
 use lockstep_core::member::bump;
 use lockstep_core::member::life_cycle::evidence::{Entry, Force, Log};
-use lockstep_core::member::life_cycle::{Start, Step};
+use lockstep_core::member::life_cycle::{Seat, Start, Step, may_pass_archive};
 use lockstep_core::member::membership::Member;
-use lockstep_core::member::membership::guard::{ForeignCluster, Local, took_part};
+use lockstep_core::member::membership::guard::{ForeignCluster, Local};
 use lockstep_core::member::repair::files::Files;
 use lockstep_core::member::repair::rejoin::{self, Admission};
 use lockstep_core::ports::dice::SeededDice;
@@ -135,18 +135,15 @@ async fn join(
     disks: &mut Disks,
     owner: Option<u64>,
 ) -> Result<Result<Started, boot::Error>, Error> {
-    // As in etcd, a force has no effect without data. The flag may be left over, and the volume may be missing.
-    let mut boot_config = boot_config(repairs, false);
-    let remotes = identify_cluster(repairs, owner, &mut boot_config).await?;
-    if owner.is_none() {
-        ask_remotes(repairs.dialer, &boot_config, &remotes).await?;
-    }
-    let booted = open(repairs, disks, &boot_config).await?;
-    // A joining member may have followed a leader, and published its attributes, before it got its first entry.
-    if owner.is_some() && booted.as_ref().is_ok_and(|booted| !took_part(&booted.consensus.status())) {
-        ask_remotes(repairs.dialer, &boot_config, &remotes).await?;
-    }
-    Ok(booted.map(|booted| (booted, remotes)))
+    let seat = find_seat(repairs, owner).await?;
+    ask_peers(repairs.dialer, seat.local, seat.to_ask(owner, None), ForeignCluster::Refuse).await?;
+    let booted = match open(repairs, disks, &seat.configure(boot_config(repairs, false))).await? {
+        Ok(booted) => booted,
+        Err(error) => return Ok(Err(error)),
+    };
+    let asked = seat.to_ask(owner, Some(&booted.consensus.status()));
+    ask_peers(repairs.dialer, seat.local, asked, ForeignCluster::Refuse).await?;
+    Ok(Ok((booted, seat.remotes.iter().cloned().map(remote).collect())))
 }
 
 /// It has no IDs and no initial members.
@@ -211,14 +208,9 @@ async fn open(
     Ok(Ok(booted))
 }
 
-/// Sets the ids of this member and of the cluster in `boot_config`. For a new cluster, the ids and the initial
-/// members come from the flags or from discovery, and the returned list is empty. If this member joins a cluster, the
-/// ids come from the running members, and the other members are returned. `owner` is that of an empty log.
-async fn identify_cluster(
-    repairs: &Repairs<'_>,
-    owner: Option<u64>,
-    boot_config: &mut boot::Config,
-) -> Result<Vec<RemoteMember>, Error> {
+/// For a new cluster, the IDs and the initial members come from the flags or from discovery. If this member joins a
+/// cluster, they come from the running members. `owner` is that of an empty log.
+async fn find_seat(repairs: &Repairs<'_>, owner: Option<u64>) -> Result<Seat, Error> {
     let dialer = repairs.dialer;
     let config = &discovery::find_members(repairs.config, dialer).await?;
     if config.replica && repairs.files.peers().is_none() && config.peers_to_ask().is_ok_and(|urls| urls.is_empty()) {
@@ -227,20 +219,17 @@ async fn identify_cluster(
     if config.auto_rejoin
         && let Some(Admission { member_id, cluster_id, members }) = repairs.find_place(config, owner).await?
     {
-        return enter(repairs, Local { member_id, cluster_id }, members.into_iter().map(remote), boot_config).await;
+        return enter(repairs, Local { member_id, cluster_id }, members).await;
     }
     if !config.joins {
-        let others = identify_initial_members(repairs, config, boot_config).await?;
+        let (seat, others) = initial_seat(repairs, config).await?;
         if !config.auto_rejoin
             && let Err(reason) = repairs.check_archive().await
+            && !may_pass_archive(&listen(dialer, &others).await)
         {
-            // A peer that runs has restored the archive, or has just begun it.
-            let heard = join_all(others.iter().map(|member| listen_to(dialer, &member.peer_urls))).await;
-            if !heard.iter().any(|heard| matches!(heard, rejoin::Heard::Cluster { .. })) {
-                return Err(reason.into());
-            }
+            return Err(reason.into());
         }
-        return Ok(if boot_config.joins { others } else { Vec::new() });
+        return Ok(seat);
     }
     let urls = config.peers_to_ask()?;
     let existing = peer::get_cluster_from_peers(dialer, &urls, JOIN_LIMIT).await.map_err(|error| {
@@ -251,81 +240,70 @@ async fn identify_cluster(
     let (asked, of) = (config.clone(), existing.clone());
     let joined = tokio::task::spawn_blocking(move || asked.join(&of)).await;
     let local = Local { member_id: joined.map_err(|e| e.to_string())??, cluster_id: existing.cluster_id };
-    enter(repairs, local, existing.members.into_iter(), boot_config).await
+    let member = |RemoteMember { id, peer_urls, is_learner, name, client_urls }| Member {
+        id,
+        peer_urls,
+        is_learner,
+        name,
+        client_urls,
+    };
+    enter(repairs, local, existing.members.into_iter().map(member).collect()).await
 }
 
-/// Makes `boot_config` that of a member which joins these members, and returns the others.
+/// The seat among these members, unless they run a release that this one cannot join.
 async fn enter(
     Repairs { config, dialer, .. }: &Repairs<'_>,
-    Local { member_id, cluster_id }: Local,
-    members: impl Iterator<Item = RemoteMember>,
-    boot_config: &mut boot::Config,
-) -> Result<Vec<RemoteMember>, Error> {
-    (boot_config.member_id, boot_config.cluster_id, boot_config.joins) = (member_id, cluster_id, true);
-    let others: Vec<RemoteMember> = members.filter(|m| m.id != member_id).collect();
-    let Some(doubt) = versions::check_versions(peer::Peers::of(dialer, cluster_id), &others).await? else {
-        return Ok(others);
+    local: Local,
+    members: Vec<Member>,
+) -> Result<Seat, Error> {
+    let seat = Seat::listed(local, members);
+    let others = Vec::from_iter(seat.remotes.iter().cloned().map(remote));
+    let Some(doubt) = versions::check_versions(peer::Peers::of(dialer, local.cluster_id), &others).await? else {
+        return Ok(seat);
     };
     // etcd takes silence for a mismatch. But nobody watches a member that rejoins, and its guard checks the release of
     // the first peer that answers. A restored cluster has no version before its first quorum.
-    if config.auto_rejoin || is_restored(dialer, cluster_id, &others).await {
-        return Ok(others);
+    if config.auto_rejoin
+        || listen(dialer, &seat.remotes).await.iter().any(|it| rejoin::awaits_quorum(local.cluster_id, it))
+    {
+        return Ok(seat);
     }
     Err(doubt.into())
 }
 
-/// Whether one of these members has restored data, and waits for its first quorum.
-async fn is_restored(dialer: &Dialer, cluster_id: u64, members: &[RemoteMember]) -> bool {
-    let heard = join_all(members.iter().map(|member| listen_to(dialer, &member.peer_urls))).await;
-    heard.iter().any(|heard| rejoin::awaits_quorum(cluster_id, heard))
+async fn listen(dialer: &Dialer, members: &[Member]) -> Vec<rejoin::Heard> {
+    join_all(members.iter().map(|member| listen_to(dialer, &member.peer_urls))).await
 }
 
 fn remote(Member { id, peer_urls, is_learner, name, client_urls }: Member) -> RemoteMember {
     RemoteMember { id, peer_urls, name, client_urls, is_learner }
 }
 
-/// Asks the other members of the cluster that this member joins whether it has ever run. If so, its votes and
-/// acknowledgements were lost with its data, and it must not join.
-async fn ask_remotes(dialer: &Dialer, boot_config: &boot::Config, remotes: &[RemoteMember]) -> Result<(), String> {
-    let known = remotes.iter().map(|m| Member { id: m.id, peer_urls: m.peer_urls.clone(), ..Default::default() });
-    ask_peers(dialer, local(boot_config), &known.collect::<Vec<_>>(), ForeignCluster::Refuse).await
-}
-
-fn local(boot_config: &boot::Config) -> Local {
-    Local { member_id: boot_config.member_id, cluster_id: boot_config.cluster_id }
-}
-
-/// Determines the initial members from the flags, and whether they have restored data. Returns the other ones.
-async fn identify_initial_members(
-    repairs: &Repairs<'_>,
-    config: &Config,
-    boot_config: &mut boot::Config,
-) -> Result<Vec<RemoteMember>, String> {
+/// The seat that the flags describe, and the other initial members.
+async fn initial_seat(repairs: &Repairs<'_>, config: &Config) -> Result<(Seat, Vec<Member>), String> {
     let asked = config.clone();
     let bootstrap = tokio::task::spawn_blocking(move || asked.bootstrap()).await.map_err(|e| e.to_string())??;
-    let initial_members = bootstrap.members.iter().map(|m| Member {
+    let local = Local { member_id: bootstrap.local_id, cluster_id: bootstrap.cluster_id };
+    let members = bootstrap.members.into_iter();
+    let members = Vec::from_iter(members.map(|m| Member {
         id: m.id,
-        name: m.name.clone(),
-        peer_urls: m.peer_urls.clone(),
+        name: m.name,
+        peer_urls: m.peer_urls,
         ..Default::default()
-    });
-    boot_config.member_id = bootstrap.local_id;
-    boot_config.cluster_id = bootstrap.cluster_id;
-    boot_config.initial_members = initial_members.collect();
+    }));
     // Asks the peers that already run whether they know this member as started. Perhaps none of them runs yet. So
     // the guard asks again later, and holds raft messages back until then.
     let foreign = ForeignCluster::Tolerate { token: &config.initial_cluster_token };
-    let (dialer, local, members) =
-        (peer::with_default_limit(repairs.dialer), local(boot_config), &boot_config.initial_members);
-    let others = Vec::from_iter(members.iter().filter(|member| member.id != local.member_id).cloned().map(remote));
+    let dialer = peer::with_default_limit(repairs.dialer);
+    let others = Vec::from_iter(members.iter().filter(|member| member.id != local.member_id).cloned());
     // New members that asked without answering would wait for each other.
     let asking = async {
-        let restored = is_restored(repairs.dialer, local.cluster_id, &others);
-        let (asked, is_restored) = tokio::join!(ask_peers(&dialer, local, members, foreign), restored);
-        asked.map(|()| is_restored)
+        let (asked, heard) =
+            tokio::join!(ask_peers(&dialer, local, &members, foreign), listen(repairs.dialer, &others));
+        asked.map(|()| heard)
     };
-    boot_config.joins = repairs.hear_callers(local, members, asking).await?;
-    Ok(others)
+    let heard = repairs.hear_callers(local, &members, asking).await?;
+    Ok((Seat::initial(local, members, &heard), others))
 }
 
 /// Compares a booted member with its peers, before it takes part in the cluster.

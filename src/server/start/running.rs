@@ -6,8 +6,7 @@ use std::time::Duration;
 use lockstep_core::ETCD_VERSION;
 use lockstep_core::member::apply::Input as ApplyInput;
 use lockstep_core::member::apply::Portions;
-use lockstep_core::member::boot::Booted;
-use lockstep_core::member::driver::Stages;
+use lockstep_core::member::driver::{self, Machines};
 use lockstep_core::member::fair;
 use lockstep_core::member::leaderless::STREAM_ELECTIONS;
 use lockstep_core::member::lease::min_ttl_s;
@@ -17,8 +16,7 @@ use lockstep_core::member::membership::version::Version;
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Input;
 use lockstep_core::member::repair::files::Files;
-use lockstep_core::member::watch::Options as WatchOptions;
-use lockstep_core::mvcc::read::Read;
+use lockstep_core::member::watch::{BACKLOG_CHANGES, Options as WatchOptions};
 use lockstep_core::ports::network::Network;
 use lockstep_host::archive::Archive;
 use lockstep_host::datadir::replaced::Replaced;
@@ -112,7 +110,7 @@ impl Running {
     pub(super) fn start(
         config: &Config,
         dialer: Dialer,
-        (mut booted, remotes): Started,
+        (booted, remotes): Started,
         files: Files,
         snapshots: Arc<Snapshots>,
         shell: Shell,
@@ -120,28 +118,14 @@ impl Running {
     ) -> Running {
         let Shell { workers, connections, mailbox, inbox, clock, bucket, owner, names, diverted } = shell;
         let nonce = Nonce(random_seed());
-        booted.consensus.set_nonce(nonce);
-        booted.consensus.set_priority(config.leader_priority);
-        booted.consensus.set_early_election(config.early_election);
-        booted.consensus.set_propose_again(config.propose_again);
         space::log_quota(config.quota_backend_bytes);
-        booted.applier.set_quota(space::quota(config.quota_backend_bytes));
-        if config.replica {
-            booted.applier.set_replica(booted.member_id);
-        }
-        booted.applier.set_max_learners(Some(config.max_learners));
-        booted
-            .applier
-            .set_min_lease_ttl(min_ttl_s(config.election_ms / config.heartbeat_ms.max(1), config.heartbeat_ms));
-        booted.applier.set_deferring(Some(fair::SWEEP_KEYS));
-        booted.applier.set_portions(Portions {
-            compact_revisions: config.work.compaction_revisions,
-            batch_operations: config.work.batch_operations,
-        });
-        let revision = booted.applier.view().rev();
-        let (feed, watching) = watching::open_watching(&workers, watch_setup(config, &booted), clock, revision);
         let (member_id, cluster_id, epoch) = (booted.member_id, booted.cluster_id, booted.epoch);
-        let mut stages = Stages::start(booted, snapshots.driver.clone());
+        let Machines { mut stages, feed, lanes } = Machines::build(
+            booted,
+            &machine_settings(config, nonce, watching::lanes(&workers)),
+            snapshots.driver.clone(),
+        );
+        let watching = watching::open_watching(lanes, clock, config.election_ms, config.early_progress);
         stages.log.append(config.archive.iter().map(archive::Setup::keep_all), &mut stages.first);
         let log = stages.log.wal().reader();
         let (applier, status) = (stages.apply.applier(), stages.consensus.consensus().status());
@@ -233,7 +217,6 @@ impl Running {
             commit: config.work.batch_interval,
             compact: config.work.compaction_pause,
         };
-        stages.apply.let_small_batches_wait(config.small_batch_wait_ms);
         let failed = exit.of_stages("fatal: shutting down to protect acknowledged data");
         let threads = MemberThreads::start(stages, inbox, node.clone(), network, pace, failed);
         let settings = settings(config);
@@ -420,19 +403,31 @@ fn rules(config: &Config) -> Rules {
     }
 }
 
-fn watch_setup(config: &Config, booted: &Booted) -> watching::Setup {
-    watching::Setup {
-        options: WatchOptions {
+fn machine_settings(config: &Config, nonce: Nonce, lanes: usize) -> driver::Settings {
+    driver::Settings {
+        nonce,
+        leader_priority: config.leader_priority,
+        early_election: config.early_election,
+        propose_again: config.propose_again,
+        quota_bytes: space::quota(config.quota_backend_bytes),
+        is_replica: config.replica,
+        max_learners: config.max_learners,
+        min_lease_ttl_s: min_ttl_s(config.election_ms / config.heartbeat_ms.max(1), config.heartbeat_ms),
+        sweep_keys: fair::SWEEP_KEYS,
+        portions: Portions {
+            compact_revisions: config.work.compaction_revisions,
+            batch_operations: config.work.batch_operations,
+        },
+        small_batch_wait_ms: config.small_batch_wait_ms,
+        lanes,
+        lane_backlog: BACKLOG_CHANGES,
+        watch: WatchOptions {
             progress_interval_ms: config.watch_progress_interval_ms,
             fragment_bytes: (config.max_request_bytes as usize).saturating_add(api::GRPC_OVERHEAD_BYTES),
             ..WatchOptions::default()
         },
-        // The seed for the jitter of progress notifications. It differs between members, and between two boots of the
-        // same member.
-        seed: booted.member_id ^ booted.epoch,
-        election_ms: config.election_ms,
-        repairs_rows: config.auto_repair,
-        early_progress: config.early_progress,
+        early_progress: config.early_progress.is_some(),
+        auto_repair: config.auto_repair,
     }
 }
 

@@ -91,7 +91,9 @@ impl Timers {
         self.ticks.push(self.leadership);
         let leaderless = self.ticks.iter().rev().take_while(|it| **it != Leadership::Known).count() as u64;
         let is_over = self.leadership == Leadership::Missing && leaderless * TICK_MS > 3 * ELECTION_MS;
-        let ends = self.streams.ends_streams(Instant(self.now_ms), self.leadership, is_behind, ELECTION_MS);
+        let mut standing = lockstep_core::member::raft::Standing::default();
+        standing.is_behind = is_behind;
+        let ends = self.streams.tick(Instant(self.now_ms), self.leadership, &standing, ELECTION_MS).is_some();
         assert_eq!((ends, self.streams.is_running()), (is_over || is_behind, leaderless > 0), "{:?}", self.ticks);
         if is_over {
             reached("streams ended");

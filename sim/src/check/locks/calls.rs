@@ -50,6 +50,8 @@ struct Call {
     written: Option<i64>,
     is_canceled: bool,
     has_failed: bool,
+    /// A member may have been an etcd, whose calls win with a key that they only find.
+    has_unknown_peer: bool,
     is_answered: bool,
     first_since_us: Option<u64>,
 }
@@ -92,8 +94,9 @@ impl Calls {
                 }
                 self.open.entry(*number).and_modify(|it| (it.since, it.written) = (Some(*revision), Some(*revision)));
             }
-            Seen::Within { fact: Fact::CallSteps { number, input, effects, is_done }, .. } => {
+            Seen::Within { fact: Fact::CallSteps { number, input, effects, is_done, do_all_claim }, .. } => {
                 let Some(mut call) = self.open.remove(number) else { return Ok(()) };
+                call.has_unknown_peer |= !do_all_claim;
                 let header = match input {
                     Input::Txn(response) => response.header,
                     Input::Range(response) => response.header,
@@ -154,6 +157,7 @@ impl Call {
             written: None,
             is_canceled: false,
             has_failed: false,
+            has_unknown_peer: false,
             is_answered: false,
             first_since_us: None,
         }
@@ -217,7 +221,7 @@ impl Call {
             Input::Failed { message, .. } if self.doing == Doing::Leaving => {
                 message != EtcdError::Timeout.message() || self.since.is_none()
             }
-            _ => !self.owes_key(room),
+            _ => !self.owes_key(room) || self.has_unknown_peer && !self.is_canceled,
         };
         match (&effects.answer, &self.ask) {
             (Some(Ok(_)), _) if self.is_canceled => Err("canceled call stays in the queue"),

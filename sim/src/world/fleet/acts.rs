@@ -108,7 +108,7 @@ impl Fleet {
                     .map_err(|it| it.to_string())?;
                 *has_wal_dir = true;
             }
-            Verb::Recover => self.recover(at)?,
+            Verb::Recover => self.recover(at).map_err(|error| error.to_string())?,
             Verb::Salvage => self.salvage(at, act.others[0]).map_err(|error| error.to_string())?,
             Verb::Retain => unreachable!("it concerns all machines"),
         }

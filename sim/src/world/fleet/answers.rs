@@ -11,7 +11,7 @@ use lockstep_proto::mvccpb::Event;
 use lockstep_proto::mvccpb::event::EventType;
 
 use super::ledger::{KEY_PREFIX, Ledger, Past, Truth, Writes};
-use crate::limits::LOST;
+use crate::limits::{Circumstance, LOST};
 use crate::random::{Purpose, Random};
 
 pub(super) const TTL_MS: u64 = 4_000;
@@ -90,7 +90,8 @@ impl Ledger {
         let floor = lineage.floor;
         sometimes!(floor > 0, "judged: fleet's revision after a recovery");
         if revision <= floor {
-            self.object(USED_TWICE, &format!("writes at {revision}, but clients saw {floor} before its history began"));
+            let story = format!("writes at {revision}, but clients saw {floor} before its history began");
+            self.object_in(self.has_previous.then_some(Circumstance::PreviousRelease), USED_TWICE, &story);
         }
         self.seen = self.seen.max(revision);
     }

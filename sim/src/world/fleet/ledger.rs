@@ -148,6 +148,8 @@ pub(super) struct Ledger {
     pub sent: u64,
     /// The writes that any history has acknowledged.
     pub promised: Writes,
+    /// A machine runs the previous release.
+    pub has_previous: bool,
     objections: Vec<Objection>,
 }
 
@@ -183,6 +185,10 @@ impl Lineage {
 }
 
 impl Ledger {
+    pub(super) fn new(has_previous: bool) -> Ledger {
+        Ledger { has_previous, ..Ledger::default() }
+    }
+
     /// Returns the first objection since the last call that no limit excuses.
     pub(super) fn verdict(&mut self, site: &mut Site) -> Result<(), Failure> {
         let mut objections = self.objections.drain(..);

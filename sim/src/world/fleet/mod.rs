@@ -20,9 +20,8 @@
 //! outcome  the checker: who must serve in the end
 //! ```
 //!
-//! The transport is a model of the server's. Pictures show only the acts. `salvage --backup` and
-//! `cluster recover` are models around the core's checks. The repair of rows, earlier releases, and a clone that runs
-//! are not simulated.
+//! The transport is a model of the server's. Pictures show only the acts. Archives, the repair of rows, and a clone
+//! that runs are not simulated. Of the previous release, only its announcement is.
 
 mod acts;
 mod answers;
@@ -91,7 +90,7 @@ impl Fleet {
             backups: BTreeMap::new(),
             retention: None,
             reverted: Vec::new(),
-            ledger: Ledger::default(),
+            ledger: Ledger::new(knobs.previous_member > 0),
             said: Vec::new(),
             knobs,
         }

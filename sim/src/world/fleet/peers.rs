@@ -174,7 +174,7 @@ impl Fleet {
         }
         let Running { border, guard, member, is_left_out, .. } = self.running_mut(from)?;
         let own = border.answered(guard, &member.status()?, member.membership()?, id, Some(&theirs));
-        *is_left_out |= theirs.peer == Known::Removed && theirs.history.succeeds(own.history);
+        *is_left_out |= own.is_left_out_by(&theirs);
         if is_gone && own.obeys_removal(Some(&theirs)) {
             let by = self.hosts[&to].volume.truth.past.clone();
             self.judge(from, |ledger, truth| ledger.is_dismissed(truth, &by));

@@ -1,5 +1,4 @@
-//! `cluster recover` and `salvage --backup`. The core decides whether data may be dropped or combined. The steps around
-//! that are a model of `lockstepctl`'s, without archives.
+//! `cluster recover` and `salvage --backup`, without an archive. The core decides, and this module asks and orders.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -7,62 +6,38 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep_core::bit_flip::Corrector;
 use lockstep_core::interop::store::{self, Everything};
-use lockstep_core::member::apply::{Applier, Input};
-use lockstep_core::member::boot::{SNAP_DIR, STORE_PATH};
-use lockstep_core::member::life_cycle::{Candidate, best_copy};
-use lockstep_core::member::remains::{self, Remains};
-use lockstep_core::member::repair::Obstacle;
-use lockstep_core::member::salvage::{Kinship, kinship};
+use lockstep_core::member::boot::STORE_PATH;
+use lockstep_core::member::life_cycle::recovery::{self, Answer, Page, Prober, Survey, Waiting};
+use lockstep_core::member::membership::{Member, Membership, replica};
+use lockstep_core::member::remains::Remains;
+use lockstep_core::member::repair::files::Files;
+use lockstep_core::member::replay::Replay;
+use lockstep_core::member::salvage::{self, Accepted, Damaged, HostError, Report, STORE, Scratch, State, Work};
 use lockstep_core::member::skip::unused_revision;
 use lockstep_core::mvcc::read::Read;
-use lockstep_core::mvcc::{Backend, Options, Store};
 use lockstep_core::ports::disk::Disk;
-use lockstep_core::wal::salvage::Log;
 
 use super::Fleet;
-use super::host::{Process, Running, home};
+use super::host::{Process, home, machine_at};
 use super::ledger::{Writes, writes_in};
 use crate::disk::MemDisk;
 
+/// The machine on which the operator salvages.
+struct Workstation;
+
 impl Fleet {
     /// The machine `at` is the endpoint. The operator reaches isolated machines, too.
-    pub(super) fn recover(&mut self, at: u64) -> Result<(), String> {
-        let membership = self.running(at).ok_or("it has not booted")?.membership();
-        let is_ours =
-            |other: &u64| !self.hosts[other].files().history().unwrap_or_default().differs(membership.history());
-        let machines = Vec::from_iter(membership.members().map(home).filter(is_ours));
-        let mut survivors = Vec::from_iter(machines.iter().filter_map(|other| Some((*other, self.running(*other)?))));
-        let is_voter = |it: &Running| membership.voters().any(|voter| voter.id == it.local.member_id);
-        // A learner remembers its dead leader.
-        let is_led =
-            |(at, it): &(u64, &Running)| it.status().leader != 0 && (is_voter(it) || self.leader_of(*at).is_some());
-        let voters = survivors.iter().filter(|(_, it)| is_voter(it)).count();
-        if survivors.iter().any(is_led) || 2 * voters > membership.voters().count() {
-            return Err("the quorum is not lost".to_owned());
-        }
-        let describe = |(at, running): &(u64, &Running)| Candidate {
-            last: self.last_entry(*at),
-            is_learner: running.membership().member(running.local.member_id).is_some_and(|own| own.is_learner),
-            ..Candidate::default()
-        };
-        survivors.sort_by_key(|(at, _)| *at);
-        let seen = survivors.iter().map(|(_, it)| it.view().rev()).max().ok_or("it is no member")?;
-        let leavers = Vec::from_iter(survivors.iter().map(|(at, _)| *at));
-        let (best, chosen) = best_copy(survivors, describe).expect("there is a survivor");
+    pub(super) fn recover(&mut self, at: u64) -> Result<(), Box<dyn Error>> {
+        let survey = Survey::take(self, &[format!("http://m{at}:2379")], &[], false)?;
+        let (chosen, best) = (survey.best(), machine_at(&survey.best().url));
+        survey.check_waiting(chosen.last())?;
+        let seen = survey.survivors.iter().map(|one| one.revision).fold(0, i64::max);
         // Some operators give `--force-new-cluster-bump-amount`.
-        let amount = if seen % 4 == 0 { unused_revision(seen, self.unix_ms()) - chosen.view().rev() } else { 0 };
-        let last = self.last_entry(best);
+        let amount = if seen % 4 == 0 { unused_revision(seen, self.unix_ms()) - chosen.revision } else { 0 };
         let (former, mut answered) = (self.hosts[&best].volume.truth.past.clone(), Writes::new());
-        for (other, host) in &self.hosts {
-            let has_data = match &host.process {
-                Process::Down => continue,
-                Process::Waiting(process) => machines.contains(other) && process.patient.kind() != Obstacle::Empty,
-                Process::Running(_) => false,
-            };
-            if has_data && remains::may_have_more(self.last_entry(*other), last) {
-                return Err(format!("machine {other} may have writes that the new cluster would lack"));
-            }
-            if membership.members().any(|member| home(member) == *other) && host.volume.truth.past == former {
+        let members = self.running(at).ok_or("it has not booted")?.membership().members();
+        for host in members.filter(|member| !member.client_urls.is_empty()).map(|member| &self.hosts[&home(member)]) {
+            if !matches!(host.process, Process::Down) && host.volume.truth.past == former {
                 answered.extend(&host.volume.truth.writes);
             }
         }
@@ -75,7 +50,7 @@ impl Fleet {
         self.say(best, "is recovered");
         self.judge(best, |ledger, truth| ledger.recovers(truth, &former, answered));
         let forced = self.hosts[&best].volume.truth.past.clone();
-        for other in leavers.into_iter().filter(|other| *other != best) {
+        for other in survey.survivors.iter().map(|one| machine_at(&one.url)).filter(|other| *other != best) {
             self.judge(other, |ledger, truth| truth.is_left_out = ledger.succeeds(&forced, &truth.past));
             self.running_mut(other).expect("it has survived").is_left_out = true;
             self.leave(other);
@@ -83,43 +58,113 @@ impl Fleet {
         Ok(())
     }
 
-    /// Continues the snapshot of `from` with the log of `at`, whose store counts as destroyed. The result becomes the
-    /// snapshot of `at`, unless the command would report a loss or a doubt.
+    /// Salvages the volume of `at` with the snapshot of `from`. If the volume has no damage, its store counts as
+    /// destroyed. The result becomes the snapshot of `at`, unless the command reports a loss or a doubt.
     pub(super) fn salvage(&mut self, at: u64, from: u64) -> Result<(), Box<dyn Error>> {
         self.kill(at);
-        let (files, (file, _)) = (self.hosts[&at].files(), self.backups.get(&from).ok_or("there is no such snapshot")?);
-        let log = Log::read(&*files.wal_disk, &files.wal_dir, &Corrector::with_budget(0), &mut |_, _| {})?;
-        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-        disk.create_dir_all(SNAP_DIR)?;
-        store::load(&disk, STORE_PATH, Bytes::copy_from_slice(file), file.len() as u64, &mut Everything)?;
-        let (backup, backend) = open(disk)?;
-        let (own, theirs) = (files.history().unwrap_or_default(), backup.membership().history());
-        let (mut copy, _backend) = match kinship(own, theirs, &backup.view())? {
-            Kinship::Same => (backup, backend),
-            Kinship::Origin => open(Arc::new(self.restored(at, from)?.disk))?,
-            Kinship::Other | Kinship::Unknown => return Err("the backup may be of another history".into()),
-        };
-        let (index, term) = (copy.applied(), copy.view().term());
-        if log.is_cut || log.reach(index) < log.last_index || log.term(index).is_some_and(|own| own != term) {
-            return Err("the log does not continue the backup".into());
+        let (host, (file, _)) = (&self.hosts[&at], self.backups.get(&from).ok_or("there is no such snapshot")?);
+        let copy = Arc::new(host.volume.disk.fork());
+        if !host.volume.truth.is_damaged() && !host.volume.truth.lacks_values {
+            copy.remove(STORE_PATH)?;
         }
-        for next in index + 1..=log.last_index {
-            copy.step([Input::Entries(log.entries(next, 0)?)]);
+        let (files, mut report) = (Files { disk: copy.clone(), wal_disk: copy, ..host.files() }, Report::default());
+        let mut work = Work { host: &mut Workstation, report: &mut report };
+        let damaged = Damaged::read(&files, false, &[(); 2].map(|()| Corrector::with_budget(0)), &mut work)?;
+        let Scratch { disk, folder } = work.host.scratch().map_err(salvage::Error::Host)?;
+        store::load(&disk, STORE, Bytes::copy_from_slice(file), file.len() as u64, &mut Everything)?;
+        let backup = State { replay: Replay::open_written(disk, STORE)?, sources: vec!["backup"], _folder: folder };
+        let mut state = salvage::rebuild(&damaged, vec![backup], 0, &mut work)?;
+        salvage::settle(&mut state, &damaged, Accepted { allow_auth_off: true, bump_revision: None }, &mut report)?;
+        if !report.is_complete() {
+            return Err("the salvage reports a loss or a doubt".into());
         }
-        let salvaged = writes_in(&copy.view());
+        let (view, salvaged) = (state.replay.applier.view(), writes_in(&state.replay.applier.view()));
         self.say(at, format_args!("is salvaged with {} writes", salvaged.len()));
         self.judge(at, |ledger, truth| ledger.salvages(truth, &salvaged));
-        Ok(self.save(at, copy.view())?)
+        Ok(self.save(at, view)?)
     }
 
-    /// Its term and index, as far as the files show them.
-    fn last_entry(&self, at: u64) -> (u64, u64) {
-        let remains = Remains::read(&self.hosts[&at].files(), |_| true);
-        (remains.last_term, remains.last_index)
+    /// As `/lockstep/recovery` answers.
+    fn page(&self, url: &str) -> Answer {
+        let (at, host) = (machine_at(url), &self.hosts[&machine_at(url)]);
+        let page = |member_id: u64, cluster_id: u64, membership: &Membership| Page {
+            cluster_id: format!("{cluster_id:x}"),
+            member_id: format!("{member_id:x}"),
+            members: membership.members().map(|member| describe(membership, member)).collect(),
+            version: 1,
+            history: host.files().history().map(|history| history.to_string()),
+            url: url.to_owned(),
+            ..Page::default()
+        };
+        match &host.process {
+            Process::Down => Answer::Closed("connection refused".to_owned()),
+            Process::Waiting(process) => {
+                let Remains { member_id, cluster_id, last_term, last_index, revision, membership, .. } =
+                    Remains::read(&host.files(), |_| true);
+                let waiting = Some(Waiting { kind: process.patient.kind(), reason: host.trouble.clone() });
+                Answer::Waiting(Page {
+                    last_term,
+                    last_index,
+                    revision,
+                    waiting,
+                    ..page(member_id, cluster_id, &membership)
+                })
+            }
+            Process::Running(it) => {
+                let Remains { last_term, last_index, .. } = Remains::read(&host.files(), |_| true);
+                // A learner remembers its dead leader.
+                let is_voter = it.membership().voters().any(|voter| voter.id == it.local.member_id);
+                let has_leader = it.status().leader != 0 && (is_voter || self.leader_of(at).is_some());
+                let page = page(it.local.member_id, it.local.cluster_id, it.membership());
+                Answer::Page(Page { last_term, last_index, revision: it.view().rev(), has_leader, ..page })
+            }
+        }
     }
 }
 
-fn open(disk: Arc<dyn Disk>) -> Result<(Applier, Backend), Box<dyn Error>> {
-    let (store, backend) = Store::open(disk, STORE_PATH, Options::default())?;
-    Ok((Applier::new(store)?, backend))
+impl Prober for Fleet {
+    fn ask(&self, urls: &[String]) -> Vec<Answer> {
+        urls.iter().map(|url| self.page(url)).collect()
+    }
+
+    fn ask_quickly(&self, urls: &[String], replicas: &[String]) -> (Vec<Answer>, Vec<Option<bool>>) {
+        (self.ask(urls), vec![None; replicas.len()])
+    }
+
+    fn is_same(&self, one: &str, other: &str) -> bool {
+        one == other
+    }
+
+    fn reads(&self, url: &str) -> bool {
+        self.leader_of(machine_at(url)).is_some()
+    }
+
+    fn is_linked(&self, urls: &[String], id: &str) -> bool {
+        let mut peers = urls.iter().filter_map(|url| self.running(machine_at(url))).flat_map(|it| it.streams.keys());
+        peers.any(|peer| format!("{peer:x}") == id)
+    }
+}
+
+impl salvage::Host for Workstation {
+    fn scratch(&mut self) -> Result<Scratch, HostError> {
+        let disk = Arc::new(MemDisk::new());
+        disk.create_dir_all("snap")?;
+        Ok(Scratch { disk, folder: Box::new(()) })
+    }
+
+    fn show(&mut self, _doing: &str, _done: u64, _of: u64) {}
+
+    fn check(&self) -> Result<(), HostError> {
+        Ok(())
+    }
+}
+
+fn describe(membership: &Membership, member: &Member) -> recovery::Member {
+    recovery::Member {
+        id: format!("{:x}", member.id),
+        name: member.name.clone(),
+        is_learner: member.is_learner,
+        is_replica: replica::is_replica(membership, member.id),
+        client_urls: member.client_urls.clone(),
+    }
 }

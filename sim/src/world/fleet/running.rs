@@ -3,13 +3,14 @@
 //! Functions that return `Option<()>` stop early when the process is not running.
 
 use lockstep_core::member::life_cycle::force::spends_flag;
-use lockstep_core::member::life_cycle::record_stop;
+use lockstep_core::member::life_cycle::{old_copy_reason, record_stop};
 use lockstep_core::member::membership::{Membership, guard};
 use lockstep_core::member::raft::{Input, Role};
 use lockstep_core::member::ready::Awaited;
+use lockstep_core::member::repair::Cause;
 use lockstep_core::member::repair::files::Peers;
-use lockstep_core::member::repair::{Cause, rejoin};
 use lockstep_core::member::skip::{self, Step};
+use lockstep_core::member::watch::What;
 use lockstep_core::mvcc::read::Revision;
 use lockstep_core::sometimes;
 use lockstep_proto::raftpb::{EntryType, MessageType};
@@ -99,16 +100,11 @@ impl Fleet {
         let running = self.running(at)?;
         let (local, membership) = (running.local, running.membership());
         let heard = Vec::from_iter(membership.members().map(|peer| self.listen(at, home(peer))));
-        let is_superseded =
-            |own| heard.iter().any(|heard| rejoin::is_superseded(local.cluster_id, membership.history(), own, heard));
-        let is_awaited = running.border.is_awaited() || membership.is_awaited(local.member_id);
+        let reason = old_copy_reason(local, membership, running.border.is_awaited(), &heard);
         if running.is_left_out {
             let _ = self.hosts[&at].files().set_left_out();
-        } else if self.flags().auto_rejoin
-            && (is_awaited || membership.member(local.member_id).is_some_and(is_superseded))
-        {
-            let _ =
-                record_stop(self.flags(), &self.hosts[&at].files(), Cause::OldCopy(None), "a sponsor has removed it");
+        } else if let Some(reason) = reason.filter(|_| self.flags().auto_rejoin) {
+            let _ = record_stop(self.flags(), &self.hosts[&at].files(), Cause::OldCopy(None), reason);
         }
         self.exit(at, "it was removed");
         Some(())
@@ -148,6 +144,7 @@ impl Fleet {
     fn skip_revisions(&mut self, at: u64) -> Option<()> {
         let (now, unix_ms, expires) = (self.now, self.unix_ms(), self.expires());
         let running = self.running_mut(at)?;
+        running.published.take_if(|_| running.member.is_previous);
         let (waited_ms, is_connected) =
             (now.saturating_since(running.published?), |id| running.streams.contains_key(&id));
         match skip::next_step(&running.view(), running.membership(), is_connected, waited_ms, unix_ms).ok()? {
@@ -211,7 +208,12 @@ impl Fleet {
                 self.answer_read(at, read, &view);
                 self.continue_hearing(at, read, true)?;
             }
-            Event::Watch(told) => self.answer_watch(at, &told.response)?,
+            Event::Watch(mut told) => {
+                if let Err(error) = running.member.read_events(&mut told.response) {
+                    told.response.what = What::Lost(error.to_string());
+                }
+                self.answer_watch(at, &told.response)?;
+            }
             Event::Reply { request, result: Err(_) } => self.continue_hearing(at, request, false)?,
             Event::Reply { request, .. } => self.applied(at, request)?,
             _ => {}

@@ -5,15 +5,16 @@ use std::sync::Arc;
 
 use lockstep_core::member::life_cycle::callers::LISTEN_MS;
 use lockstep_core::member::life_cycle::evidence::{self, Force};
-use lockstep_core::member::life_cycle::{LogEnd, Reply, Start, Step};
+use lockstep_core::member::life_cycle::{LogEnd, Reply, Seat, Start, Step};
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::border::{Border, Claim};
-use lockstep_core::member::membership::guard::{ForeignCluster, Guard, Local, judge, took_part};
+use lockstep_core::member::membership::guard::{ForeignCluster, Guard, Local, judge};
 use lockstep_core::member::nonce::Nonce;
+use lockstep_core::member::raft::Status;
 use lockstep_core::member::repair::Obstacle;
 use lockstep_core::member::repair::boot_repair::{Action, BootRepair, Delay, Input, Outcome, Setup};
 use lockstep_core::member::repair::helper::{Declined, Help, Helper, later};
-use lockstep_core::member::repair::rejoin::{self, Admission, Applicant, Heard};
+use lockstep_core::member::repair::rejoin::{Admission, Applicant, Heard};
 use lockstep_core::member::repair::{Flags, store};
 use lockstep_core::member::{boot, bump};
 use lockstep_core::ports::dice::SeededDice;
@@ -27,12 +28,6 @@ use super::ledger::Past;
 use crate::fault::change::peer_url;
 use crate::limits::Circumstance;
 use crate::member::{self, SimMember};
-
-/// How a member without entries gets them.
-enum Entry {
-    Initial(Local, Vec<Member>),
-    Joins(Local, Vec<Member>),
-}
 
 impl Fleet {
     pub(super) fn flags(&self) -> Flags {
@@ -192,21 +187,21 @@ impl Fleet {
         if !host.joins {
             return self.bootstrap(at);
         }
-        let entry = host.named.iter().find_map(|peer| {
+        let seat = host.named.iter().find_map(|peer| {
             let Heard::Cluster { cluster_id, members, .. } = self.listen(at, *peer) else { return None };
             let member_id = members.iter().find(|member| home(member) == at)?.id;
-            Some(Entry::Joins(Local { member_id, cluster_id }, members))
+            Some(Seat::listed(Local { member_id, cluster_id }, members))
         });
-        self.join(at, entry.ok_or("no peer lists it")?)
+        self.join(at, seat.ok_or("no peer lists it")?)
     }
 
     fn bootstrap(&mut self, at: u64) -> Result<(), String> {
         let (local, members) = initial(at, &self.hosts[&at].named);
         self.ask_peers(at, local, &members, ForeignCluster::Tolerate { token: TOKEN })?;
         self.host(at).callers.take().iter().flatten().try_for_each(|caller| caller.admits(local, &members))?;
-        let joins = members.iter().any(|peer| rejoin::awaits_quorum(local.cluster_id, &self.listen(at, home(peer))));
+        let heard = Vec::from_iter(members.iter().map(|peer| self.listen(at, home(peer))));
         self.host(at).volume.truth.witness = self.witness(at);
-        self.join(at, if joins { Entry::Joins(local, members) } else { Entry::Initial(local, members) })
+        self.join(at, Seat::initial(local, members, &heard))
     }
 
     fn ask_peers(&self, at: u64, local: Local, peers: &[Member], foreign: ForeignCluster) -> Result<(), String> {
@@ -219,7 +214,7 @@ impl Fleet {
             Outcome::Bootstrap | Outcome::Enter { is_initial: true, .. } => self.bootstrap(at),
             Outcome::Postponed => self.try_start(at),
             Outcome::Enter { place: Admission { member_id, cluster_id, members }, .. } => {
-                self.join(at, Entry::Joins(Local { member_id, cluster_id }, members))
+                self.join(at, Seat::listed(Local { member_id, cluster_id }, members))
             }
             Outcome::Fetched { url, .. } => {
                 self.say(at, format_args!("has fetched the store of {url}"));
@@ -239,33 +234,30 @@ impl Fleet {
         }
     }
 
-    fn join(&mut self, at: u64, entry: Entry) -> Result<(), String> {
-        self.boot(at, Some(entry), self.examine(at))
+    fn join(&mut self, at: u64, seat: Seat) -> Result<(), String> {
+        self.boot(at, Some(seat), self.examine(at))
     }
 
-    fn boot(&mut self, at: u64, entry: Option<Entry>, mut start: Start) -> Result<(), String> {
-        let (files, forces) = (self.hosts[&at].files(), start.evidence().forces() && entry.is_none());
+    fn boot(&mut self, at: u64, seat: Option<Seat>, mut start: Start) -> Result<(), String> {
+        let (files, forces) = (self.hosts[&at].files(), start.evidence().forces() && seat.is_none());
         let owner = Wal::owner(&*files.wal_disk, &files.wal_dir).ok();
         let (member_id, cluster_id) = owner.as_ref().map_or((0, 0), |owner| (owner.member_id, owner.cluster_id));
-        let (local, initial_members, remotes) = match entry {
-            Some(Entry::Initial(local, members)) => (local, members, Vec::new()),
-            Some(Entry::Joins(local, members)) => (local, Vec::new(), members),
-            None => (Local { member_id, cluster_id }, Vec::new(), Vec::new()),
+        let local = seat.as_ref().map_or(Local { member_id, cluster_id }, |seat| seat.local);
+        let ask = |fleet: &Fleet, booted: Option<&Status>| {
+            let asked = seat.as_ref().map_or(&[][..], |seat| seat.to_ask(owner.map(|it| it.member_id), booted));
+            fleet.ask_peers(at, local, asked, ForeignCluster::Refuse)
         };
-        let (joins, asked) = (!remotes.is_empty(), self.ask_peers(at, local, &remotes, ForeignCluster::Refuse));
-        if owner.is_none() {
-            asked.clone()?;
-        }
+        ask(self, None)?;
         let mut setup = member::Setup { joins: true, nonce: Nonce(self.random.below(u64::MAX)), ..self.setup.clone() };
         (setup.raft.dice, setup.forces_new_cluster) = (Arc::new(SeededDice::new(setup.nonce.0)), forces);
-        let config = boot::Config {
-            cluster_id: local.cluster_id,
-            initial_members,
-            joins,
-            wal_dir: files.wal_dir.clone(),
-            ..setup.boot_config(local.member_id)
-        };
-        let mut member = SimMember::new(local.member_id, setup);
+        let (wal_dir, usual) = (files.wal_dir.clone(), setup.boot_config(local.member_id));
+        let mut config = boot::Config { cluster_id: local.cluster_id, joins: false, wal_dir, ..usual };
+        if let Some(seat) = &seat {
+            config = seat.configure(config);
+        }
+        let joins = config.joins;
+        let mut member = SimMember::new(local.member_id, setup).with_failover(&self.knobs);
+        member.is_previous = self.knobs.previous_member == at;
         member.replace_disk(self.hosts[&at].volume.disk.clone());
         member.set_clock(self.now);
         member.has_replica_flag = self.hosts[&at].is_replica;
@@ -312,9 +304,7 @@ impl Fleet {
             history: None,
             ticks: 0,
         }));
-        if !took_part(&status) {
-            asked?;
-        }
+        ask(self, Some(&status))?;
         self.report(at, format!("starts as {:x} of cluster {:x}", local.member_id, local.cluster_id));
         self.homes.insert(local.member_id, at);
         self.host(at).steady_since = self.now;

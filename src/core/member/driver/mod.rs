@@ -21,6 +21,7 @@ mod backend;
 mod commit_timer;
 mod consensus;
 mod log;
+mod machines;
 mod messages;
 mod reads;
 mod snapshots;
@@ -32,6 +33,7 @@ pub use self::backend::{BackendStage, Done, NeverFull, Space, close_old_files, c
 pub use self::commit_timer::{BATCH_WAIT_MS, CommitTimer, SMALL_BATCH_WAIT_MS};
 pub use self::consensus::ConsensusStage;
 pub use self::log::LogStage;
+pub use self::machines::{Machines, Settings};
 pub use self::messages::{Job, Notice, Output, ToApply, ToBackend, ToConsensus, ToLog};
 pub use self::reads::{Confirmed, WaitingReads};
 pub use self::snapshots::{Received, Refused, Snapshots, Turn, unless_diverged};

@@ -80,6 +80,11 @@ pub struct Border {
 }
 
 impl Claim {
+    /// Whether the peer with this claim belongs to a cluster that was forced out of this history, without this member.
+    pub fn is_left_out_by(&self, theirs: &Claim) -> bool {
+        theirs.peer == Known::Removed && theirs.history.succeeds(self.history)
+    }
+
     /// That of a damaged member, which knows only the note beside its log. Earlier releases have left none.
     pub fn of_note(noted: Option<History>) -> Claim {
         Claim { history: noted.unwrap_or_default(), has_run: noted.is_none(), ..Claim::default() }

@@ -16,7 +16,7 @@ use crate::mvcc::read::Read;
 use crate::tunable::Tunable;
 
 /// While more changes wait for a lane, it gets only the newest view. Its watchers read the changes from that view.
-const BACKLOG_CHANGES: usize = 10_000;
+pub const BACKLOG_CHANGES: usize = 10_000;
 /// The search for a view's lanes visits so many watched ranges beyond one for each event. Then all lanes get the view.
 const MOST_MATCHES: Tunable = Tunable::new(256, 2);
 
@@ -67,7 +67,6 @@ impl Feed {
         Feed::with_backlog(lanes, revision, BACKLOG_CHANGES)
     }
 
-    /// For tests, which need a lane to fall behind sooner.
     pub fn with_backlog(lanes: usize, revision: i64, backlog_changes: usize) -> Feed {
         assert!(lanes <= Feed::MOST_LANES, "a lane is a bit of a word");
         Feed(Mutex::new(State {

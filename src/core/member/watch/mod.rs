@@ -2,8 +2,7 @@
 //!
 //! [`Watchers`] is a synchronous state machine, like those of consensus and apply. It holds the streams and their
 //! watchers, and knows which watchers are synced and which are behind. It reads no clock, never blocks and keeps no
-//! view. The server runs one [`Watchers`] on each thread that serves clients, and the simulator runs one per
-//! member. Its guarantees are:
+//! view. A member runs one [`Watchers`] on each thread that serves clients. Its guarantees are:
 //!
 //! * A watcher receives every change of its keys from its first revision on, exactly once and in order. All changes
 //!   of a revision come in one response, unless the client has asked for fragments. If the next changes of a watcher
@@ -66,7 +65,7 @@ mod stalled;
 mod subscriber;
 
 pub use account::Account;
-pub use feed::Feed;
+pub use feed::{BACKLOG_CHANGES, Feed};
 pub use machine::{Effect, Input, Options, StreamId, Totals, Watchers};
 pub use outline::Unread;
 pub use response::{Events, MaybeUnread, Response, What};

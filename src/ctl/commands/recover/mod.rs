@@ -2,17 +2,18 @@
 //!
 //! ```text
 //! probe     what is at a member's URL; also for `member replace`
-//! survey    which members survive, and whether the quorum is lost
+//! prober    asks the members for the core's survey: which survive, and whether the quorum is lost
 //! archived  what the archive can restore
 //! ```
 
 mod archived;
 pub(super) mod probe;
-mod survey;
+mod prober;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use lockstep_core::member::life_cycle::recovery::{Survey, Waiter};
 use lockstep_core::member::repair::with_doctor;
 use lockstep_core::member::skip::unused_revision;
 use lockstep_core::member::summary::{Raised, Summary};
@@ -20,7 +21,7 @@ use lockstep_host::text::time;
 
 use self::archived::{Archived, Position};
 use self::probe::{Answer, PAGE, PAUSE, Page};
-use self::survey::{Survey, Waiter};
+use self::prober::{Members, failure};
 use super::archive::{self, IDENTITY, INSTANCE};
 use super::confirm::{DRY_RUN, YES, confirm};
 use super::snapshot::{self, failed};
@@ -84,7 +85,10 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     }
     missing::disable();
     let (settings, flags) = (Settings::read(context)?, &context.flags);
-    let take_survey = || Survey::take(&settings, &flags.list("assume-dead"), flags.bool("dry-run"));
+    let take_survey = || {
+        Survey::take(&Members(&settings), &settings.endpoints, &flags.list("assume-dead"), flags.bool("dry-run"))
+            .map_err(failure)
+    };
     let began = Instant::now();
     let mut survey = take_survey()?;
     if !survey.is_takeover {
@@ -97,7 +101,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     show_plan(&survey, archived.as_ref());
     let better = archived.as_ref().and_then(|archived| Some((archived, archived.better?)));
     let last = better.map_or(survey.best().last(), |(_, to)| to.last());
-    survey.check_waiting(last)?;
+    survey.check_waiting(last).map_err(failure)?;
     check_choice(flags, survey.best(), archived.as_ref())?;
     let request = snapshot::member_request(flags, b"");
     if better.is_some() && !flags.bool("dry-run") {
@@ -122,7 +126,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         if again.logs() != survey.logs() {
             return Err(failed("the survivors have changed since the plan was made: run the command again"));
         }
-        again.check_waiting(last)
+        again.check_waiting(last).map_err(failure)
     };
     // The answers of any survey can be as old as the limit for a silent member.
     let is_fresh = flags.bool("yes") && archived.is_none() && began.elapsed() < probe::LIMIT;

@@ -2,19 +2,15 @@
 //!
 //! A member that this machine cannot reach may still run, so [`link`] asks its peers, too.
 
-use std::collections::BTreeMap;
 use std::io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, PermissionDenied, UnexpectedEof};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use lockstep_core::member::membership::history::History;
-use lockstep_core::member::repair::Obstacle;
+pub(crate) use lockstep_core::member::life_cycle::recovery::{Answer, PAGE, Page, excerpt};
 use lockstep_host::client::{Retry, maintenance};
-use lockstep_host::golang::quote;
 use lockstep_host::net::dialer;
 use lockstep_host::net::tls::Protocol;
 use lockstep_proto::etcdserverpb::{StatusRequest, StatusResponse};
-use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
@@ -23,77 +19,12 @@ use crate::commands::replicas::{self, Replicas};
 use crate::progress::{Stages, waiting};
 use crate::say_error;
 
-pub(super) const PAGE: &str = "/lockstep/recovery";
 pub(crate) const PAUSE: Duration = Duration::from_millis(250);
 pub(crate) const LIMIT: Duration = Duration::from_secs(3);
 /// A member gives up its connection to a frozen or unplugged peer after 5 s.
 const LINK_PATIENCE: Duration = Duration::from_secs(8);
 /// A verification reads all files, so it may take so many times `--command-timeout`.
 const VERIFY_PATIENCE: u32 = 12;
-
-/// What a member says about itself, also without a quorum.
-#[derive(Deserialize)]
-pub(crate) struct Page {
-    pub cluster_id: String,
-    pub member_id: String,
-    pub has_leader: bool,
-    pub last_term: u64,
-    pub last_index: u64,
-    pub revision: i64,
-    #[serde(default)]
-    pub plans_skip: bool,
-    pub members: Vec<Member>,
-    /// 0 at a release whose learners remember a dead leader, and whose orders name no member.
-    #[serde(default)]
-    pub version: u64,
-    #[serde(default)]
-    pub is_corrupt: bool,
-    /// The member's log removes the member itself.
-    #[serde(default)]
-    pub is_leaving: bool,
-    /// The variables of the member's archive. `None` if the member does not tell.
-    pub archive: Option<BTreeMap<String, String>>,
-    history: Option<String>,
-    pub waiting: Option<Waiting>,
-    pub disk_free_bytes: Option<u64>,
-    pub max_learners: Option<u64>,
-    #[serde(skip)]
-    pub url: String,
-}
-
-/// Why a member has not booted. Its page then tells what its files still show, or zeros.
-#[derive(Deserialize)]
-pub(crate) struct Waiting {
-    pub kind: Obstacle,
-    pub reason: String,
-}
-
-#[derive(Deserialize)]
-pub(crate) struct Member {
-    pub id: String,
-    pub name: String,
-    pub is_learner: bool,
-    #[serde(default)]
-    pub is_replica: bool,
-    pub client_urls: Vec<String>,
-}
-
-pub(crate) enum Answer {
-    Page(Page),
-    /// A member that waits for a repair or for its peers. It neither votes nor takes orders.
-    Waiting(Page),
-    /// A member that has no page at this URL.
-    Status {
-        cluster_id: String,
-        member_id: String,
-    },
-    /// Nothing listens at the port.
-    Closed(String),
-    /// No connection, no response, or a proxy that has no server.
-    Silent(String),
-    /// Something answers, which may be a member.
-    Unclear(String),
-}
 
 /// Whether other members are connected to a member.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -103,69 +34,6 @@ pub(crate) enum Link {
     /// A member was connected, and has not answered since.
     WasUp,
     Up,
-}
-
-impl Page {
-    pub(super) fn last(&self) -> (u64, u64) {
-        (self.last_term, self.last_index)
-    }
-
-    pub(super) fn name(&self) -> &str {
-        self.own().map_or(&self.url, |member| &member.name)
-    }
-
-    pub(super) fn is_learner(&self) -> bool {
-        self.own().is_some_and(|member| member.is_learner)
-    }
-
-    pub(super) fn is_replica(&self) -> bool {
-        self.own().is_some_and(|member| member.is_replica)
-    }
-
-    /// Whether the member has a log or a store, however damaged.
-    pub(crate) fn has_data(&self) -> bool {
-        self.waiting.as_ref().is_none_or(|waiting| waiting.kind != Obstacle::Empty)
-    }
-
-    pub(crate) fn history(&self) -> Option<History> {
-        self.history.as_ref()?.parse().ok()
-    }
-
-    /// Whether both have one cluster ID, but different histories. Their logs cannot be compared then.
-    pub(super) fn is_stranger_to(&self, other: &Page) -> bool {
-        self.cluster_id == other.cluster_id
-            && self.history().zip(other.history()).is_some_and(|(own, theirs)| own.differs(theirs))
-    }
-
-    fn own(&self) -> Option<&Member> {
-        self.members.iter().find(|member| member.id == self.member_id)
-    }
-}
-
-impl Answer {
-    /// The IDs of the cluster and the member that have answered, if it has booted.
-    pub(crate) fn ids(&self) -> Option<(&str, &str)> {
-        match self {
-            Answer::Page(Page { cluster_id, member_id, .. }) | Answer::Status { cluster_id, member_id } => {
-                Some((cluster_id, member_id))
-            }
-            Answer::Waiting(_) | Answer::Closed(_) | Answer::Silent(_) | Answer::Unclear(_) => None,
-        }
-    }
-
-    pub(crate) fn describe(&self, url: &str) -> String {
-        match self {
-            Answer::Page(page) => format!("{url}: member {} of cluster {} answers", page.member_id, page.cluster_id),
-            Answer::Waiting(page) => {
-                format!("{url}: the member waits: {}", excerpt(page.waiting.as_ref().map_or("", |why| &why.reason)))
-            }
-            Answer::Status { cluster_id, member_id } => format!(
-                "{url}: member {member_id} of cluster {cluster_id} answers, but has no {PAGE}, like an etcd, a proxy \
-                 or a port only for gRPC"
-            ),
-            Answer::Closed(why) | Answer::Silent(why) | Answer::Unclear(why) => format!("{url}: {why}"),
-        }
-    }
 }
 
 pub(crate) async fn ask(settings: &Settings, url: &str) -> Answer {
@@ -308,9 +176,4 @@ pub(crate) fn metrics(settings: &Settings, urls: &[String]) -> Vec<Option<String
 
 pub(crate) fn hex(id: u64) -> String {
     format!("{id:x}")
-}
-
-/// The beginning of a stranger's text, safe for a terminal.
-pub(super) fn excerpt(body: &str) -> String {
-    quote(body.trim().chars().take(120).collect::<String>().as_bytes())
 }

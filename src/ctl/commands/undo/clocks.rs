@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lockstep_core::member::doubts::{Claim, Proof};
 use lockstep_host::text::time;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -47,13 +48,6 @@ struct Clock {
     has_jumped: bool,
 }
 
-/// A revision or a time, as one member knows it.
-struct Claim {
-    id: u64,
-    value: i64,
-    was_current: bool,
-}
-
 /// The revision at a time. A relative time is one of this machine's clock.
 pub(super) fn revision_at(client: &Client, unix_ms: u64, is_relative: bool) -> Result<i64, Unknown> {
     let mut clocks = Clocks::read(client, is_relative);
@@ -84,10 +78,11 @@ pub(super) fn revision_at(client: &Client, unix_ms: u64, is_relative: bool) -> R
     let Some(revision) = claims.iter().map(|claim| claim.value).max() else {
         return Err(Unknown { unix_ms, why, is_ambiguous, estimate: None });
     };
-    let estimate = clocks.vouch(&claims).then_some(revision);
+    let proof = Proof::of(&claims, &clocks.voters);
+    let estimate = (proof != Proof::None).then_some(revision);
     let why = if estimate.is_none() {
         format!("those that remember it were cut off or behind, at revision {revision}")
-    } else if !clocks.is_majority(&claims) {
+    } else if proof == Proof::Estimate {
         format!("only a minority of the members remembers it, as revision {revision}, which may be too old")
     } else if let Some(blur_ms) = blur_ms.filter(|ms| clocks.has_passed(revision, unix_ms.saturating_add_signed(*ms))) {
         format!("members remember it only to {:.1} s, so revision {revision} may be too old", blur_ms as f64 / 1e3)
@@ -113,7 +108,11 @@ pub(super) fn times(client: &Client, revisions: impl Iterator<Item = i64>) -> BT
                 is_near(value, steady).then_some(Claim { id: clock.id, value, was_current })
             };
             let claims: Vec<Claim> = clocks.members.iter().zip(&answers).filter_map(claim).collect();
-            let earliest = claims.iter().map(|claim| claim.value).min().filter(|_| clocks.vouch(&claims));
+            let earliest = claims
+                .iter()
+                .map(|claim| claim.value)
+                .min()
+                .filter(|_| Proof::of(&claims, &clocks.voters) != Proof::None);
             times.extend(earliest.map(|unix_ms| (*revision, unix_ms.max(0) as u64)));
         }
     }
@@ -178,16 +177,6 @@ impl Clocks<'_> {
     fn has_passed(&mut self, revision: i64, unix_ms: u64) -> bool {
         let answers = self.ask(&|clock| format!("time={}", unix_ms.saturating_add_signed(clock.ahead_ms)));
         answers.is_empty() || answers.iter().any(|answer| answer["revision"].as_i64() > Some(revision))
-    }
-
-    fn is_majority(&self, claims: &[Claim]) -> bool {
-        let has_claim =
-            |id: &&u64| claims.iter().any(|claim| claim.id == **id || (claim.id, self.voters.len()) == (0, 1));
-        2 * self.voters.iter().filter(has_claim).count() > self.voters.len()
-    }
-
-    fn vouch(&self, claims: &[Claim]) -> bool {
-        self.is_majority(claims) || claims.iter().any(|claim| claim.was_current)
     }
 }
 

@@ -1,50 +1,33 @@
-//! Makes a new data directory from a damaged one, which is only read.
+//! Makes a new data directory from a damaged one, which is only read. The core's [`salvage`](mod@salvage) decides what
+//! the new one has.
 //!
-//! ```text
-//! survey   what is left of the store, and whether another copy agrees with it
-//! kinship  whether a backup or the archive is of the same history
-//! exact    the newest state without loss: an intact commit, a backup, the archive or an empty store, and the log
-//! merge    a damaged store that is newer than that, with the rows that the exact state and the log have for it
-//! follow   applies the log, also behind its gaps
-//! report   what is lost, and what is doubtful
-//! ```
-//!
-//! Each of these states is a store in a temporary folder within the unfinished directory. The last one is copied as by
+//! The intermediate states are stores in temporary folders within the unfinished directory. The last one is copied as by
 //! a restore, without its history.
 
-mod exact;
-mod follow;
-mod kinship;
-mod merge;
-mod report;
-mod survey;
+mod copies;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use lockstep_core::bit_flip::Corrector;
 use lockstep_core::interop::store;
-use lockstep_core::member::boot;
 use lockstep_core::member::membership::Member;
-use lockstep_core::member::membership::history::{self, History};
 use lockstep_core::member::repair::with_doctor;
-use lockstep_core::member::salvage::forget_root;
+pub(crate) use lockstep_core::member::salvage::Report;
+use lockstep_core::member::salvage::{self, Accepted, Damaged, Host, HostError, State, Work};
 use lockstep_core::member::skip::Plan;
-use lockstep_core::mvcc::read::{self, Write};
-use lockstep_core::mvcc::{self, Bucket, Store, View};
+use lockstep_core::mvcc::read::{self};
+use lockstep_core::mvcc::{self, Store};
 use lockstep_core::ports::bucket;
 use lockstep_core::ports::disk::Disk;
-use lockstep_core::wal::{self, salvage::Log};
 use lockstep_host::net::initial_cluster::bootstrap_of;
 
-pub(crate) use self::report::Report;
-use self::survey::Survey;
+use self::copies::Known;
 use super::archive::{self, Scratch};
 use super::directory::{self, MEMBER, STORE, Unfinished, real_disk};
 use super::ending::Ending;
 use super::inspect::{self, Stopped};
-use super::replay::{self, Replay};
+use super::replay::{self};
 use super::{alarms, file, interrupt};
 
 /// Where a repair puts damaged files aside, in the data directory and in that of a separate log.
@@ -83,46 +66,19 @@ pub(crate) enum Error {
     #[error("--backup: {0}")]
     Backup(#[from] file::Error),
     #[error(transparent)]
-    Open(#[from] mvcc::OpenError),
-    #[error(transparent)]
     Read(#[from] read::Error),
     #[error(transparent)]
     Store(#[from] store::Error),
-    #[error("{}", with_doctor(.0))]
-    Log(#[from] wal::Error),
+    #[error(transparent)]
+    Open(mvcc::OpenError),
     #[error("{}", with_doctor(.0))]
     Replay(#[from] replay::Error),
 }
 
-/// What is readable in the damaged directory.
-struct Damaged {
-    log: Log,
-    /// The newest commit first.
-    surveys: Vec<Survey>,
-    /// The members that the store names, and the ids of these and of the removed ones.
-    members: Vec<Member>,
-    ids: Vec<u64>,
-    history: History,
-}
-
-/// A store in a temporary folder.
-struct State {
-    replay: Replay,
-    /// What it was made of.
-    sources: Vec<&'static str>,
-    _scratch: Scratch,
-}
-
-/// What all steps share.
-struct Work<'a> {
-    /// The unfinished directory, and the number of temporary folders so far.
+/// The temporary folders within the unfinished directory, and the progress.
+struct Folders<'a> {
     root: PathBuf,
-    folders: usize,
-    report: Report,
-    /// The highest revision that the archive knows of.
-    seen: i64,
-    /// The last entry that the archive knows of, even if it cannot restore it.
-    archived_index: u64,
+    count: usize,
     show: &'a mut dyn FnMut(&str, u64, u64),
 }
 
@@ -135,211 +91,93 @@ pub(crate) fn salvage(request: &Request<'_>, show: &mut dyn FnMut(&str, u64, u64
     directory::check_apart(created, [Some(request.data_dir.as_path()), wal_dir], "the damaged member")?;
     Unfinished::check_named(["--output", "--output-wal-dir"], &request.output, output_wal_dir)?;
     let unfinished = Unfinished::begin(&request.output, output_wal_dir)?;
-    let mut work =
-        Work { root: unfinished.root(), folders: 0, report: Report::default(), seen: 0, archived_index: 0, show };
+    let (mut folders, mut report) = (Folders { root: unfinished.root(), count: 0, show }, Report::default());
     // Store and log have a budget each, so that damage in one does not prevent corrections in the other.
     let correctors = [Corrector::default(), Corrector::default()];
-    let damaged = Damaged::read(&stopped, request, &correctors, &mut work)?;
-    let state = rebuild(&damaged, request, &mut work)?;
-    write(&unfinished, state, &damaged, request, &mut work)?;
-    let is_replica = damaged.own(&damaged.members, request).is_some_and(|own| own.is_learner);
-    if is_replica && stopped.files().divergence().is_some() {
+    let mut work = Work { host: &mut folders, report: &mut report };
+    let damaged =
+        Damaged::read(&stopped.files(), wal_dir.is_some(), &correctors, &mut work).map_err(|it| request.error(it))?;
+    // Wrong flags should fail before the long work.
+    let own = request.own(&damaged, &damaged.members);
+    if own.is_some() || request.name.is_some() && request.initial_advertise_peer_urls.is_some() {
+        ending(request, own, "")?;
+    }
+    let backup = request.backup.as_deref().map(|path| copies::of_backup(path, &mut folders)).transpose()?;
+    let of_archive = |bucket| copies::of_archive(bucket, request.timeline, &damaged, &mut folders, &mut report.notes);
+    let (archived, known): (_, Option<Known>) = request.archive.map(of_archive).transpose()?.unzip();
+    let (copies, known) = (backup.into_iter().chain(archived).collect(), known.unwrap_or_default());
+    let mut work = Work { host: &mut folders, report: &mut report };
+    let state = salvage::rebuild(&damaged, copies, known.index, &mut work).map_err(|it| request.error(it))?;
+    write(&unfinished, state, &damaged, request, known.revision, &mut work)?;
+    if own.is_some_and(|own| own.is_learner) && stopped.files().divergence().is_some() {
         let note = "Warning: this replica stopped because its data differs from the voters'. It may mix two histories.";
-        work.report.notes.push(note.to_owned());
-        work.report.doubtful_up_to = Some(work.report.revision);
+        report.notes.push(note.to_owned());
+        report.doubtful_up_to = Some(report.revision);
     }
     interrupted()?;
     unfinished.finish()?;
-    Ok(Report { corrected_bits: correctors.iter().map(Corrector::corrected_bits).sum(), ..work.report })
+    report.corrected_bits = correctors.iter().map(Corrector::corrected_bits).sum();
+    Ok(report)
 }
 
-impl Damaged {
-    fn read(
-        stopped: &Stopped,
-        request: &Request<'_>,
-        [of_store, of_log]: &[Corrector; 2],
-        work: &mut Work<'_>,
-    ) -> Result<Damaged, Error> {
-        let surveys = Survey::all(mvcc::salvage::commits(&*stopped.disk, boot::STORE_PATH, of_store)?, work)?;
-        let mut show = |done: u64, of: u64| (work.show)("reading the log", done, of);
-        let log = Log::read(&*stopped.wal_disk, &stopped.wal_dir, of_log, &mut show)?;
-        if log.metadata.is_none() && request.wal_dir.is_none() {
-            work.report.notes.push("Warning: no log is readable. If the member had a --wal-dir, give it.".to_owned());
-        }
-        let entries = |bucket: Bucket| surveys.iter().flat_map(move |survey| &survey.commit.table(bucket).entries);
-        let members = entries(Bucket::Members).filter_map(|(_, json)| serde_json::from_slice(json).ok());
-        let mut members: Vec<Member> = members.collect();
-        members.sort_by_key(|member| member.id);
-        members.dedup_by_key(|member| member.id);
-        let ids = entries(Bucket::Members).chain(entries(Bucket::MembersRemoved));
-        let ids: Vec<u64> =
-            ids.filter_map(|(hex, _)| u64::from_str_radix(str::from_utf8(hex).ok()?, 16).ok()).collect();
-        let is_foreign = |owner: &wal::Metadata| !members.is_empty() && !ids.contains(&owner.member_id);
-        if let Some(owner) = log.metadata.filter(is_foreign).filter(|_| request.wal_dir.is_some()) {
-            let id = owner.member_id;
-            return Err(Error::Unusable(format!(
-                "--wal-dir has the log of member {id:x}, which the store does not know"
-            )));
-        }
-        if surveys.is_empty() && log.last_index == 0 {
-            return Err(nothing_left(request));
-        }
-        let history = history_of(stopped, &surveys)?;
-        let damaged = Damaged { log, surveys, members, ids, history };
-        // Wrong flags should fail before the long work.
-        let own = damaged.own(&damaged.members, request);
-        if own.is_some() || request.name.is_some() && request.initial_advertise_peer_urls.is_some() {
-            ending(request, own, "")?;
-        }
-        Ok(damaged)
-    }
-
+impl Request<'_> {
     /// The member whose directory this is.
-    fn own<'a>(&self, members: &'a [Member], request: &Request<'_>) -> Option<&'a Member> {
-        members.iter().find(|member| match self.log.metadata {
+    fn own<'a>(&self, damaged: &Damaged, members: &'a [Member]) -> Option<&'a Member> {
+        members.iter().find(|member| match damaged.log.metadata {
             Some(owner) => member.id == owner.member_id,
-            None => members.len() == 1 || request.name.as_ref() == Some(&member.name),
+            None => members.len() == 1 || self.name.as_ref() == Some(&member.name),
         })
     }
+
+    fn error(&self, error: salvage::Error) -> Error {
+        match error {
+            salvage::Error::NothingLeft => nothing_left(self),
+            salvage::Error::Host(error) => *error.downcast().expect("`Folders` has made it"),
+            salvage::Error::Open(error) => Error::Open(error),
+            salvage::Error::Read(error) => error.into(),
+            salvage::Error::Store(error) => error.into(),
+            other => Error::Unusable(other.to_string()),
+        }
+    }
 }
 
-impl Work<'_> {
-    /// A temporary folder for a store at [`STORE`].
-    fn scratch(&mut self) -> Result<(Scratch, Arc<dyn Disk>), Error> {
-        self.folders += 1;
-        let scratch = Scratch(self.root.join(format!("salvage-{}", self.folders)));
+impl Folders<'_> {
+    fn make(&mut self) -> Result<(Scratch, Arc<dyn Disk>), Error> {
+        self.count += 1;
+        let scratch = Scratch(self.root.join(format!("salvage-{}", self.count)));
         real_disk(&scratch.0.join("snap"))?;
         let disk = real_disk(&scratch.0)?;
         Ok((scratch, disk))
     }
+}
 
-    /// Shows the progress, and fails after a signal.
-    fn at(&mut self, doing: &str, done: u64, of: u64) -> Result<(), Error> {
+impl Host for Folders<'_> {
+    fn scratch(&mut self) -> Result<salvage::Scratch, HostError> {
+        let (folder, disk) = self.make()?;
+        Ok(salvage::Scratch { disk, folder: Box::new(folder) })
+    }
+
+    fn show(&mut self, doing: &str, done: u64, of: u64) {
         (self.show)(doing, done, of);
-        interrupted()
+    }
+
+    fn check(&self) -> Result<(), HostError> {
+        Ok(interrupted()?)
     }
 }
 
-/// The history that the note beside the log and the store name.
-fn history_of(stopped: &Stopped, surveys: &[Survey]) -> Result<History, Error> {
-    let row = surveys.iter().find_map(|survey| survey.commit.table(Bucket::Cluster).entries.get(history::KEY));
-    let stored: History = row.and_then(|row| str::from_utf8(row).ok()?.parse().ok()).unwrap_or_default();
-    let noted = stopped.files().history().unwrap_or_default();
-    if noted.is_unrelated(stored) {
-        let text = format!("the log has the history {noted}, and the store has {stored}: check --wal-dir");
-        return Err(Error::Unusable(text));
-    }
-    Ok(noted.or_later(stored))
-}
-
-/// The newest state that can be reached, with or without loss.
-fn rebuild(damaged: &Damaged, request: &Request<'_>, work: &mut Work<'_>) -> Result<State, Error> {
-    let Damaged { log, surveys, .. } = damaged;
-    let mut state = exact::newest(damaged, request, work)?;
-    let exact_index = state.replay.applier.applied();
-    let newer = Survey::best_after(surveys, &state.replay.applier.view(), log);
-    if let Some(survey) = newer {
-        state = merge::merge(survey, state, log, work)?;
-    } else if exact_index == 0 && log.entries(1, 0)?.is_empty() {
-        return Err(nothing_left(request));
-    }
-    let position = match newer {
-        Some(survey) => position_of(survey, exact_index, &state, log, work)?,
-        None => exact_index,
-    };
-    let index = follow::over_gaps(&mut state, log, position, work)?;
-    let known =
-        surveys.iter().filter_map(|survey| survey.commit.index()).fold(index.max(work.archived_index), u64::max);
-    let last = (!log.is_cut && log.last_index >= known).then_some(log.last_index);
-    if last != Some(index) {
-        work.report.lose_entries(index + 1, last, &state.replay.applier.view());
-    }
-    let is_in_state = surveys.first().and_then(|survey| survey.commit.index()).is_some_and(|own| own <= exact_index);
-    if newer.is_none() && !is_in_state && !work.report.lost_entries.is_empty() {
-        work.report.damaged_tables = dropped_tables(surveys.first(), &state.replay.applier.view())?;
-    }
-    Ok(state)
-}
-
-/// The entry after which the log continues a merged commit. An entry that is applied twice could undo later ones, so
-/// a commit without an index gets the last entry that may have written its newest verified value. A loose row does not
-/// count, because most rows before it may be lost.
-fn position_of(survey: &Survey, exact_index: u64, state: &State, log: &Log, work: &mut Work<'_>) -> Result<u64, Error> {
-    if let Some(index) = survey.commit.index() {
-        return Ok(index);
-    }
-    let note = "Warning: the store's position in the log is lost, so only entries that seem newer than its verified \
-                values are applied. The store may have a part of any entries that count as lost.";
-    work.report.notes.push(note.to_owned());
-    let Some(put) = &survey.last_put else { return Ok(exact_index) };
-    let view = state.replay.applier.view();
-    let index = follow::last_contained(put, &view, log, exact_index)?;
-    if index > exact_index {
-        work.report.lose_entries(exact_index + 1, Some(index), &view);
-    }
-    Ok(index)
-}
-
-/// The tables of a state that was built without the newest commit, except those that this commit confirms.
-fn dropped_tables(newest: Option<&Survey>, view: &View) -> Result<Vec<&'static str>, Error> {
-    let mut dropped = Vec::new();
-    for bucket in Bucket::EVERY.into_iter().filter(|bucket| *bucket != Bucket::Meta) {
-        let entries: BTreeMap<Vec<u8>, Vec<u8>> = view.bucket_scan(bucket)?.into_iter().collect();
-        let table = newest.map(|survey| survey.commit.table(bucket));
-        if table.is_none_or(|table| !table.holes.is_empty() || table.entries != entries) {
-            dropped.push(bucket.name());
-        }
-    }
-    Ok(dropped)
-}
-
-/// Refuses a result that may be open to all clients, or may repeat revisions, unless the flags decide that.
-fn check_safety(report: &Report, damaged: &Damaged, request: &Request<'_>) -> Result<(), Error> {
-    let (has_all_entries, mut reasons) = (report.lost_entries.is_empty(), Vec::new());
-    let was_auth_off = damaged.surveys.first().is_some_and(Survey::shows_auth_off)
-        || has_all_entries && !report.damaged_tables.contains(&Bucket::Auth.name());
-    let is_open = !report.is_auth_enabled && !request.allow_auth_off;
-    if is_open && report.decisions.is_root_lost {
-        reasons.push(
-            "the user root is lost, so nobody could manage the cluster: give a --backup or --archive-url that has it, \
-             or switch authentication off with --allow-auth-off, and start the member with --root-password-file",
-        );
-    } else if is_open && (!was_auth_off || report.has_diverged() && follow::shows_auth_on(&damaged.log)?) {
-        reasons.push(
-            "authentication would be off, although it may have been on: give a recent --backup or --archive-url, or \
-             accept that with --allow-auth-off",
-        );
-    }
-    // A bump is not an entry of the log, so a partial log or loose rows can be behind by any number of revisions.
-    let is_loose = |source: &str| source == "store" && damaged.surveys.iter().all(Survey::has_only_loose_rows);
-    let has_revision = has_all_entries
-        || report.sources.iter().any(|source| *source != "log" && !is_loose(source))
-        || damaged.surveys.iter().any(Survey::shows_revision);
-    if !has_revision && request.bump_revision.is_none() {
-        reasons.push(
-            "neither a store nor a copy tells the revision: give a --bump-revision above every revision that clients \
-             have seen",
-        );
-    }
-    if reasons.is_empty() { Ok(()) } else { Err(Error::Unusable(reasons.join("; and "))) }
-}
-
-/// Writes the store and the log of the new member.
+/// Writes the store and the log of the new member. `seen` is the highest revision that the archive knows of.
 fn write(
     unfinished: &Unfinished<'_>,
-    state: State,
+    mut state: State,
     damaged: &Damaged,
     request: &Request<'_>,
-    work: &mut Work<'_>,
+    seen: i64,
+    Work { host, report }: &mut Work<'_>,
 ) -> Result<(), Error> {
-    let State { mut replay, sources, _scratch } = state;
-    let Work { report, show, seen, .. } = work;
-    replay.apply(Vec::new())?;
-    report.settle(&replay.applier.view())?;
-    report.decisions.settle(&replay.applier.view(), replay.applier.auth())?;
-    (report.sources, report.is_auth_enabled) =
-        (sources, replay.applier.auth().is_enabled() && !report.decisions.is_root_lost);
-    check_safety(report, damaged, request)?;
+    let accepted = Accepted { allow_auth_off: request.allow_auth_off, bump_revision: request.bump_revision };
+    salvage::settle(&mut state, damaged, accepted, report).map_err(|it| request.error(it))?;
+    let State { replay, _folder, .. } = state;
     let members: Vec<Member> = replay.applier.membership().members().cloned().collect();
     if members.len() > 1 {
         let note = "Warning: the cluster had other members. If they have a quorum, use `member replace` instead of the \
@@ -347,27 +185,19 @@ fn write(
         report.notes.push(note.to_owned());
     }
     let (notes, (mut store, _backend)) = replay.change(|store: &mut Store| {
-        for (key, _) in &report.lost_keys {
-            store.write().delete_range(key, b"");
-        }
-        if report.decisions.is_root_lost {
-            forget_root(store)?;
-        }
-        let known = damaged.surveys.iter().map(Survey::revision).fold(store.revision(), i64::max);
-        // The salvaged history may have holes, so it is compacted in any case.
-        store.raise_revision(known + request.bump_revision.unwrap_or(1))?;
+        salvage::amend(store, damaged, accepted, report).map_err(|it| request.error(it))?;
         Ok::<_, Error>(alarms::disarm(store)?)
     })?;
     report.removed_alarms = notes.len();
     report.notes.extend(notes);
     let revision = store.revision();
-    let plan = request.bump_revision.map_or(Plan::Skip { after: revision - 1, seen: *seen }, |_| Plan::Keep);
+    let plan = request.bump_revision.map_or(Plan::Skip { after: revision - 1, seen }, |_| Plan::Keep);
     let view = store.publish(store.consistent_index());
 
     // The ids depend on the state. So old members are rejected, and so are members that were salvaged differently.
-    let own = damaged.own(&members, request).or(damaged.own(&damaged.members, request));
+    let own = request.own(damaged, &members).or(request.own(damaged, &damaged.members));
     let ending = ending(request, own, &format!("/salvaged/{revision}/{:x}", view.hash()?))?;
-    let mut show = |bytes: u64| show("writing the store", bytes, view.size_bytes());
+    let mut show = |bytes: u64| host.show("writing the store", bytes, view.size_bytes());
     store::copy(&unfinished.disk()?, STORE, &view, &mut show, &mut ending.keep(0, plan))?;
     ending.write_log(unfinished)?;
     (report.summary, report.members) = (ending.summary(report.revision, revision, plan), ending.members);

@@ -71,7 +71,8 @@ impl steps::Machine for Machine {
             );
             node.cluster.set_standing(consensus.standing());
             node.update_diversion();
-            node.views.doubts().tick(consensus.status(), self.tick, node.request_timeout);
+            let [tick_ms, unnoticed_ms] = [self.tick, node.request_timeout].map(|time| time.as_millis() as u64);
+            node.views.doubts().tick(node.views.read_clocks().now, consensus.status(), tick_ms, unnoticed_ms);
         }
     }
 

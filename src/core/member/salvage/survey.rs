@@ -2,14 +2,14 @@
 
 use std::cmp::Reverse;
 
-use lockstep_core::mvcc::read::{Read, Revision};
-use lockstep_core::mvcc::salvage::{Commit, Found, Head, Hole, hash_of};
-use lockstep_core::mvcc::{Bucket, View, is_tombstone};
-use lockstep_core::wal::salvage::Log;
 use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
 
 use super::{Error, Work};
+use crate::mvcc::read::{Read, Revision};
+use crate::mvcc::salvage::{Commit, Found, Head, Hole, hash_of};
+use crate::mvcc::{Bucket, View, is_tombstone};
+use crate::wal::salvage::Log;
 
 /// All lists are in the order of revisions.
 pub(super) struct Survey {
@@ -57,7 +57,7 @@ impl Survey {
                     if let Found::Head(head) = found {
                         loose_heads.push(head);
                     }
-                    super::interrupted()
+                    work.check()
                 })?;
             }
             surveys.push(Survey { commit, hashes, heads, holes, last_loose, loose_heads, last_put });

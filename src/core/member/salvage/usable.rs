@@ -15,10 +15,9 @@ use lockstep_proto::locksteppb::tenant_change::Action;
 use lockstep_proto::locksteppb::{Tenant, TenantChange};
 use prost::Message;
 
-use super::auth::{Auth, Change, ROOT};
-use super::lease::Table;
-use super::membership::history::{History, origin_of};
-use super::tenants::{self, Tenants};
+use crate::member::auth::{Auth, Change, ROOT};
+use crate::member::lease::Table;
+use crate::member::tenants::{self, Tenants};
 use crate::mvcc::read::Error;
 use crate::mvcc::{Bucket, Store, View, header};
 
@@ -40,27 +39,6 @@ pub struct Decisions {
     pub is_root_granted: bool,
 }
 
-/// How a backup or an archive relates to the history of the damaged directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kinship {
-    Same,
-    /// The history began with a restore of this copy, whose own index is therefore one of another log.
-    Origin,
-    Other,
-    Unknown,
-}
-
-/// `own` is the history of the directory, and `theirs` that of the copy.
-pub fn kinship(own: History, theirs: History, copy: &View) -> Result<Kinship, Error> {
-    Ok(match own {
-        _ if own.is_named() && own == theirs || mutation!(SalvageMixesHistories) => Kinship::Same,
-        // A forced cluster may have raised its revision, which no entry describes.
-        _ if own.beginning() == "restored" && own.origin == origin_of(copy)? => Kinship::Origin,
-        _ if own.differs(theirs) => Kinship::Other,
-        _ => Kinship::Unknown,
-    })
-}
-
 /// Takes a store that has just been opened, and must be opened again afterwards. `is_current` tells the keys of the
 /// bucket `meta` that do not come from an older copy.
 pub fn reconcile(store: &mut Store, is_current: impl Fn(&[u8]) -> bool) -> Result<Decisions, Error> {
@@ -72,7 +50,7 @@ pub fn reconcile(store: &mut Store, is_current: impl Fn(&[u8]) -> bool) -> Resul
 }
 
 /// Switches authentication off, and removes the user `root`, so that `--root-password-file` can add it.
-pub fn forget_root(store: &mut Store) -> Result<(), Error> {
+pub(super) fn forget_root(store: &mut Store) -> Result<(), Error> {
     let mut auth = Auth::load(store)?;
     change(&mut auth, store, Change::Disable)?;
     change(&mut auth, store, Change::DeleteUser(&AuthUserDeleteRequest { name: ROOT.to_owned() }))

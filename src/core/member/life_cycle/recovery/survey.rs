@@ -1,26 +1,39 @@
 //! Asks every member that can be found, and makes sure that the quorum is lost.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use futures_util::future::{join, join_all};
-use lockstep_core::member::life_cycle::{Candidate, best_copy};
-use lockstep_core::member::remains;
-use lockstep_core::member::repair::with_doctor;
-use tokio::time::timeout;
+use super::page::{Answer, Member, Page};
+use crate::member::life_cycle::{Candidate, best_copy};
+use crate::member::remains;
 
-use super::probe::{self, Answer, Link, Member, Page};
-use super::refused;
-use crate::client::{Settings, block_on};
-use crate::progress::waiting;
-use crate::{Failure, code};
+/// Asks members by their client URLs. Each call returns within a time limit.
+pub trait Prober {
+    fn ask(&self, urls: &[String]) -> Vec<Answer>;
+    /// Asks with a short limit, because a site of replicas exists to take over quickly. Meanwhile the `replicas` verify
+    /// their files. Also returns for each of them whether it is corrupt; `None` if it has not finished.
+    fn ask_quickly(&self, urls: &[String], replicas: &[String]) -> (Vec<Answer>, Vec<Option<bool>>);
+    /// Whether two URLs have the same address.
+    fn is_same(&self, one: &str, other: &str) -> bool;
+    /// Whether the member answers a linearizable read.
+    fn reads(&self, url: &str) -> bool;
+    /// Whether one of these members stays connected to the member `id`.
+    fn is_linked(&self, urls: &[String], id: &str) -> bool;
+}
 
-/// A site of replicas exists to take over quickly. It waits this long for the others, which allows for one lost SYN,
-/// and meanwhile for the verification of its own files.
-const TAKEOVER_LIMIT: Duration = Duration::from_millis(1_500);
+#[derive(Debug, thiserror::Error)]
+pub enum Refusal {
+    /// A recovery could lose writes, or make a second cluster.
+    #[error("{0}")]
+    Unsafe(String),
+    #[error("{0}")]
+    NoMember(String),
+    /// The flags are wrong.
+    #[error("{0}")]
+    Usage(String),
+}
 
 /// A cluster without a quorum, each member of which has either told its log or shows no sign of life.
-pub(super) struct Survey {
+pub struct Survey {
     /// Each member once, by name; never empty.
     pub survivors: Vec<Page>,
     /// The names of the other members.
@@ -29,12 +42,12 @@ pub(super) struct Survey {
     pub waiting: Vec<Waiter>,
     /// What was found in their place, if that is more than a refused connection.
     pub notes: Vec<String>,
-    /// All survivors are replicas, and their files have had the [`TAKEOVER_LIMIT`].
+    /// All survivors are replicas, and their files have had the time of [`Prober::ask_quickly`].
     pub is_takeover: bool,
 }
 
 /// A member that runs, but has not booted.
-pub(super) struct Waiter {
+pub struct Waiter {
     pub name: String,
     /// The term and the index of the last entry that its files show; zeros if they show none.
     pub last: (u64, u64),
@@ -44,17 +57,22 @@ pub(super) struct Waiter {
 
 /// The answer at each URL, those of `--endpoints` first.
 struct Answers<'a> {
-    settings: &'a Settings,
+    prober: &'a dyn Prober,
     all: Vec<(String, Answer)>,
     /// The URLs of members that have another history than one that was asked before.
     strangers: Vec<String>,
 }
 
 impl Survey {
-    /// `assumed_dead` names members whose answers count as silence. `is_thorough` rules out the [`TAKEOVER_LIMIT`].
-    pub(super) fn take(settings: &Settings, assumed_dead: &[String], is_thorough: bool) -> Result<Survey, Failure> {
-        let mut answers = Answers { settings, all: Vec::new(), strangers: Vec::new() };
-        answers.add(settings.endpoints.clone());
+    /// `assumed_dead` names members whose answers count as silence. `is_thorough` rules out a takeover.
+    pub fn take(
+        prober: &dyn Prober,
+        endpoints: &[String],
+        assumed_dead: &[String],
+        is_thorough: bool,
+    ) -> Result<Survey, Refusal> {
+        let mut answers = Answers { prober, all: Vec::new(), strangers: Vec::new() };
+        answers.add(endpoints.to_vec());
         let cluster_id = answers.cluster_id()?;
         let may_take_over = !is_thorough && answers.pages().all(|page| page.is_replica() && !page.has_leader);
         let unverified = if may_take_over { answers.add_for_takeover(&cluster_id) } else { Vec::new() };
@@ -78,21 +96,21 @@ impl Survey {
     }
 
     /// Fails if a waiting member may have writes that the chosen log lacks. That log ends at `last`.
-    pub(super) fn check_waiting(&self, last: (u64, u64)) -> Result<(), Failure> {
+    pub fn check_waiting(&self, last: (u64, u64)) -> Result<(), Refusal> {
         let may_have_more = |one: &&Waiter| !one.is_given_up && remains::may_have_more(one.last, last);
         let Some(Waiter { name, found, .. }) = self.waiting.iter().find(may_have_more) else { return Ok(()) };
-        Err(refused(format!(
+        Err(Refusal::Unsafe(format!(
             "{name} may have acknowledged writes that the new cluster would lack ({found}). Nothing was changed. To \
              give them up, stop that member, or name it in --assume-dead"
         )))
     }
 
-    pub(super) fn best(&self) -> &Page {
+    pub fn best(&self) -> &Page {
         best(self.survivors.iter())
     }
 
     /// What a plan depends on.
-    pub(super) fn logs(&self) -> Vec<(&str, &str, (u64, u64))> {
+    pub fn logs(&self) -> Vec<(&str, &str, (u64, u64))> {
         self.survivors.iter().map(|one| (&*one.cluster_id, &*one.member_id, one.last())).collect()
     }
 }
@@ -100,43 +118,42 @@ impl Survey {
 impl Answers<'_> {
     /// Returns whether any of the URLs was new.
     fn add(&mut self, urls: Vec<String>) -> bool {
-        block_on(waiting("asking the members", self.ask(urls, probe::LIMIT)))
+        let urls = self.unasked(urls);
+        self.keep(&urls, self.prober.ask(&urls));
+        !urls.is_empty()
     }
 
     /// Asks the missing members, while the replicas verify their files. Returns a note for each that has not finished.
     fn add_for_takeover(&mut self, cluster_id: &str) -> Vec<String> {
-        let (settings, missing) = (self.settings, self.missing(cluster_id));
+        let missing = self.missing(cluster_id);
         let further = missing.iter().filter(|one| one.is_replica).flat_map(|one| &one.client_urls);
         let replicas = Vec::from_iter(self.pages().map(|page| &page.url).chain(further).cloned());
-        let urls = missing.iter().flat_map(|one| one.client_urls.clone()).collect();
-        let verifying =
-            join_all(replicas.iter().map(async |url| timeout(TAKEOVER_LIMIT, probe::verify(settings, url)).await));
-        let (_, results) = block_on(waiting("asking the members", join(self.ask(urls, TAKEOVER_LIMIT), verifying)));
+        let urls = self.unasked(missing.iter().flat_map(|one| one.client_urls.clone()).collect());
+        let (answers, results) = self.prober.ask_quickly(&urls, &replicas);
+        self.keep(&urls, answers);
         let mut notes = Vec::new();
         for (url, result) in replicas.iter().zip(results) {
             let Some((_, Answer::Page(page))) = self.all.iter_mut().find(|(asked, _)| asked == url) else { continue };
             match result {
-                Ok(Ok(verified)) => page.is_corrupt |= verified["is_corrupt"] == true,
-                _ => notes.push(format!("{} has not verified all its files; --dry-run waits for that", page.name())),
+                Some(is_corrupt) => page.is_corrupt |= is_corrupt,
+                None => notes.push(format!("{} has not verified all its files; --dry-run waits for that", page.name())),
             }
         }
         notes
     }
 
-    async fn ask(&mut self, mut urls: Vec<String>, limit: Duration) -> bool {
-        urls.retain(|url| self.all.iter().all(|(asked, _)| !self.is_same(asked, url)));
-        let answers = join_all(urls.iter().map(|url| probe::ask_within(self.settings, url, limit))).await;
+    fn unasked(&self, mut urls: Vec<String>) -> Vec<String> {
+        urls.retain(|url| self.all.iter().all(|(asked, _)| !self.prober.is_same(asked, url)));
+        urls
+    }
+
+    fn keep(&mut self, urls: &[String], answers: Vec<Answer>) {
         for (url, answer) in urls.iter().zip(answers) {
             if matches!(&answer, Answer::Page(page) if self.is_stranger(page)) {
                 self.strangers.push(url.clone());
             }
             self.all.push((url.clone(), answer));
         }
-        !urls.is_empty()
-    }
-
-    fn is_same(&self, one: &str, other: &str) -> bool {
-        self.settings.dialing.address(one) == self.settings.dialing.address(other)
     }
 
     fn pages(&self) -> impl Iterator<Item = &Page> {
@@ -153,7 +170,9 @@ impl Answers<'_> {
 
     /// The missing member that has this client URL.
     fn owner(&self, cluster_id: &str, url: &str) -> Option<&Member> {
-        self.missing(cluster_id).into_iter().find(|member| member.client_urls.iter().any(|own| self.is_same(own, url)))
+        self.missing(cluster_id)
+            .into_iter()
+            .find(|member| member.client_urls.iter().any(|own| self.prober.is_same(own, url)))
     }
 
     fn waiting(&self, cluster_id: &str, assumed_dead: &[String]) -> Vec<Waiter> {
@@ -187,7 +206,7 @@ impl Answers<'_> {
     }
 
     /// The cluster at `--endpoints`.
-    fn cluster_id(&self) -> Result<String, Failure> {
+    fn cluster_id(&self) -> Result<String, Refusal> {
         let Some(first) = self.pages().next() else {
             let advice = if self.all.iter().all(|(_, answer)| matches!(answer, Answer::Closed(_) | Answer::Silent(_))) {
                 "no member of Lockstep answers. Check --endpoints, and start those members that still have their data"
@@ -198,29 +217,33 @@ impl Answers<'_> {
                  client URL of a member that runs Lockstep"
             };
             let found: Vec<String> = self.all.iter().map(|(url, answer)| answer.describe(url)).collect();
-            return Err(Failure::new(code::BAD_CONNECTION, with_doctor(format!("{advice}\n  {}", found.join("\n  ")))));
+            return Err(Refusal::NoMember(format!("{advice}\n  {}", found.join("\n  "))));
         };
         if let Some(other) = self.strangers.first() {
-            return Err(refused(format!(
+            return Err(Refusal::Unsafe(format!(
                 "{} and {other} are members of different histories, as after a restore",
                 first.url
             )));
         }
         match self.pages().find(|page| page.cluster_id != first.cluster_id) {
-            Some(other) => Err(refused(format!("{} and {} are members of different clusters", first.url, other.url))),
+            Some(other) => {
+                Err(Refusal::Unsafe(format!("{} and {} are members of different clusters", first.url, other.url)))
+            }
             None => Ok(first.cluster_id.clone()),
         }
     }
 
-    fn check_quorum(&self, cluster_id: &str) -> Result<(), Failure> {
-        let reads = |url| block_on(probe::request(self.settings, url, "GET", "/readyz/linearizable_read"));
+    fn check_quorum(&self, cluster_id: &str) -> Result<(), Refusal> {
         for page in self.survivors(cluster_id).filter(|page| page.has_leader) {
-            if page.version > 0 || !page.is_learner() || matches!(reads(&page.url), Ok((200, _))) {
+            if page.version > 0 || !page.is_learner() || self.prober.reads(&page.url) {
                 let advice = match page.members.len() {
                     1 => "it is a cluster of its own, to which `member add --learner` adds members",
                     _ => "for a dead member, use `member replace`. If members have died in the last seconds, try again",
                 };
-                return Err(refused(format!("{} has a leader, so the quorum is not lost; {advice}", page.name())));
+                return Err(Refusal::Unsafe(format!(
+                    "{} has a leader, so the quorum is not lost; {advice}",
+                    page.name()
+                )));
             }
         }
         let voters = best(self.survivors(cluster_id)).members.iter().filter(|member| !member.is_learner);
@@ -228,25 +251,25 @@ impl Answers<'_> {
             (voters.clone().count(), voters.filter(|one| self.has_page(cluster_id, &one.id)).count());
         if 2 * reached > count {
             let text = format!("{reached} of {count} voters answer, which is a quorum; repair the links between them");
-            return Err(refused(text));
+            return Err(Refusal::Unsafe(text));
         }
         Ok(())
     }
 
     /// Fails if a member may run, whose log could be the newest. Returns [`Survey::notes`].
-    fn check_missing(&self, cluster_id: &str, assumed_dead: &[String]) -> Result<Vec<String>, Failure> {
+    fn check_missing(&self, cluster_id: &str, assumed_dead: &[String]) -> Result<Vec<String>, Refusal> {
         let (missing, mut notes) = (self.missing(cluster_id), Vec::new());
         if let Some(name) = assumed_dead.iter().find(|name| !missing.iter().any(|member| is_called(member, name))) {
             let names: Vec<&str> = missing.iter().map(|member| &*member.name).collect();
             let text = format!("--assume-dead: {name:?} is none of the missing members: {}", names.join(", "));
-            return Err(Failure::new(code::BAD_ARGS, text));
+            return Err(Refusal::Usage(text));
         }
         for (url, answer) in &self.all {
             let found = answer.describe(url);
             let is_given_up = |owner: &Member| assumed_dead.iter().any(|name| is_called(owner, name));
             match (answer, self.owner(cluster_id, url)) {
                 (_, Some(owner)) if self.strangers.contains(url) && !is_given_up(owner) => {
-                    return Err(refused(format!(
+                    return Err(Refusal::Unsafe(format!(
                         "{} runs with another history, as after a restore or a recovery, so there would be two \
                          clusters. To leave it alone and go on, give --assume-dead={}",
                         owner.name, owner.id
@@ -255,13 +278,13 @@ impl Answers<'_> {
                 (Answer::Status { cluster_id: of, member_id }, _)
                     if of == cluster_id && !self.has_page(of, member_id) =>
                 {
-                    return Err(refused(format!(
+                    return Err(Refusal::Unsafe(format!(
                         "{found}. Its log may be the newest. Add its URL for HTTP to --endpoints, or stop it; or \
                          compare `endpoint status`, and recover by hand with --force-new-cluster"
                     )));
                 }
                 (Answer::Unclear(_), Some(owner)) if !is_given_up(owner) => {
-                    return Err(refused(format!(
+                    return Err(Refusal::Unsafe(format!(
                         "{} may still run: {found}. If you have made sure that it is stopped, give --assume-dead={}",
                         owner.name, owner.id
                     )));
@@ -276,8 +299,8 @@ impl Answers<'_> {
             }
         }
         let urls: Vec<String> = self.survivors(cluster_id).map(|page| page.url.clone()).collect();
-        match missing.iter().find(|member| probe::lasting_link(self.settings, &urls, &member.id) >= Link::WasUp) {
-            Some(Member { name, client_urls, .. }) => Err(refused(format!(
+        match missing.iter().find(|member| self.prober.is_linked(&urls, &member.id)) {
+            Some(Member { name, client_urls, .. }) => Err(Refusal::Unsafe(format!(
                 "{name} still runs: a survivor is connected to it, though it does not answer at {client_urls:?}. Its \
                  log may be the newest. Add a URL that reaches it to --endpoints, or stop it"
             ))),

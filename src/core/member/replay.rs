@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use lockstep_core::member::apply::{Applier, Effect, Input, Response, v2};
-use lockstep_core::member::v2::{Answer, Found};
-use lockstep_core::mvcc::read::Error as StoreError;
-use lockstep_core::mvcc::{self, Backend, Store};
-use lockstep_core::ports::disk::Disk;
 use lockstep_proto::raftpb::Entry;
+
+use crate::member::apply::{Applier, Effect, Input, Response, v2};
+use crate::member::v2::{Answer, Found};
+use crate::mvcc::read::Error as StoreError;
+use crate::mvcc::{self, Backend, Store};
+use crate::ports::disk::Disk;
 
 const BATCH_BYTES: usize = 32 << 20;
 
@@ -40,7 +41,7 @@ impl Replay {
     }
 
     /// Opens a store that this program has written, and makes the changes of `change` to it first.
-    pub(crate) fn open_changed<E: From<Error>>(
+    pub fn open_changed<E: From<Error>>(
         disk: Arc<dyn Disk>,
         path: &str,
         change: impl FnOnce(&mut Store) -> Result<(), E>,

@@ -3,15 +3,23 @@
 //! A restore can repeat IDs, indexes and terms, so their agreement proves nothing. Only the identity of the history
 //! does, or the rows of the damaged store.
 
-use lockstep_core::interop::restore::NewCluster;
-use lockstep_core::interop::store;
-use lockstep_core::member::boot;
-use lockstep_core::member::membership::history::History;
-use lockstep_core::member::salvage::{Kinship, kinship};
+use super::{Damaged, Error, STORE, Scratch, State, Work};
+use crate::interop::restore::NewCluster;
+use crate::interop::store;
+use crate::member::boot;
+use crate::member::membership::history::{History, origin_of};
+use crate::member::replay::Replay;
+use crate::mvcc::View;
 
-use super::{Damaged, Error, State, Work};
-use crate::offline::directory::STORE;
-use crate::offline::replay::Replay;
+/// How a backup or an archive relates to the history of the damaged directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kinship {
+    Same,
+    /// The history began with a restore of this copy, whose own index is therefore one of another log.
+    Origin,
+    Other,
+    Unknown,
+}
 
 /// Returns the copy at its position in the damaged log, and whether its identity proves the match.
 pub(super) fn place(copy: State, damaged: &Damaged, work: &mut Work<'_>) -> Result<(State, bool), Error> {
@@ -53,7 +61,18 @@ fn restored(copy: State, damaged: &Damaged, work: &mut Work<'_>) -> Result<State
     let members = if damaged.members.is_empty() { &former } else { &damaged.members };
     let rows = members.iter().map(|member| (member.id, member.to_json().into())).collect();
     let mut keep = NewCluster::new(0, start.unwrap_or((earliest.index, earliest.term)), rows);
-    let ((scratch, disk), view) = (work.scratch()?, copy.replay.applier.view());
-    store::copy(&disk, STORE, &view, &mut |bytes| (work.show)("restoring", bytes, view.size_bytes()), &mut keep)?;
-    Ok(State { replay: Replay::open_written(disk, STORE)?, sources: copy.sources, _scratch: scratch })
+    let (Scratch { disk, folder }, view) = (work.host.scratch()?, copy.replay.applier.view());
+    store::copy(&disk, STORE, &view, &mut |bytes| work.host.show("restoring", bytes, view.size_bytes()), &mut keep)?;
+    Ok(State { replay: Replay::open_written(disk, STORE)?, sources: copy.sources, _folder: folder })
+}
+
+/// `own` is the history of the directory, and `theirs` that of the copy.
+fn kinship(own: History, theirs: History, copy: &View) -> Result<Kinship, Error> {
+    Ok(match own {
+        _ if own.is_named() && own == theirs || mutation!(SalvageMixesHistories) => Kinship::Same,
+        // A forced cluster may have raised its revision, which no entry describes.
+        _ if own.beginning() == "restored" && own.origin == origin_of(copy)? => Kinship::Origin,
+        _ if own.differs(theirs) => Kinship::Other,
+        _ => Kinship::Unknown,
+    })
 }

@@ -9,21 +9,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_core::member::apply::touched::Touch;
-use lockstep_core::member::apply::v2::is_of_the_tree;
-use lockstep_core::member::salvage::{self, Decisions};
-use lockstep_core::mvcc::read::{self, Read, Revision};
-use lockstep_core::mvcc::salvage::{Found, Head};
-use lockstep_core::mvcc::{Bucket, Loader, Options, Store, View, header};
-use lockstep_core::ports::disk::Disk;
-use lockstep_core::wal::salvage::Log;
 use prost::Message;
 
 use super::follow::{CHUNK_BYTES, touches};
 use super::survey::Survey;
-use super::{Error, State, Work};
-use crate::offline::directory::STORE;
-use crate::offline::replay::Replay;
+use super::usable::{self, Decisions};
+use super::{Error, STORE, Scratch, State, Work};
+use crate::member::apply::touched::Touch;
+use crate::member::apply::v2::is_of_the_tree;
+use crate::member::replay::Replay;
+use crate::mvcc::read::{self, Read, Revision};
+use crate::mvcc::salvage::{Found, Head};
+use crate::mvcc::{Bucket, Loader, Options, Store, View, header};
+use crate::ports::disk::Disk;
+use crate::wal::salvage::Log;
 
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -35,7 +34,7 @@ struct Rows {
 }
 
 pub(super) fn merge(survey: &Survey, exact: State, log: &Log, work: &mut Work<'_>) -> Result<State, Error> {
-    let (scratch, disk) = work.scratch()?;
+    let Scratch { disk, folder } = work.host.scratch()?;
     let mut rows = Rows { loader: Loader::create(&disk, STORE)?, batch: Vec::new(), bytes: 0 };
     let view = exact.replay.applier.view();
     let floor = if view.consistent_index() == 0 { 0 } else { view.rev() };
@@ -60,13 +59,13 @@ pub(super) fn merge(survey: &Survey, exact: State, log: &Log, work: &mut Work<'_
     if is_log_used && !sources.contains(&"log") {
         sources.push("log");
     }
-    Ok(State { replay: Replay::open_written(disk, STORE)?, sources, _scratch: scratch })
+    Ok(State { replay: Replay::open_written(disk, STORE)?, sources, _folder: folder })
 }
 
 fn reconcile(survey: &Survey, disk: Arc<dyn Disk>) -> Result<Decisions, Error> {
     let (mut store, mut backend) = Store::open_written(disk, STORE, Options::default())?;
     backend.keep()?;
-    let decisions = salvage::reconcile(&mut store, |key| survey.commit.table(Bucket::Meta).entries.contains_key(key))?;
+    let decisions = usable::reconcile(&mut store, |key| survey.commit.table(Bucket::Meta).entries.contains_key(key))?;
     if let Some(batch) = store.seal() {
         store.committed(backend.commit(&batch)?);
     }
@@ -78,7 +77,7 @@ fn older_rows(survey: &Survey, exact: &View, rows: &mut Rows, work: &mut Work<'_
     // Such a compaction may have removed a key with its tombstone, and in a hole nothing shows that.
     let is_compacted = survey.commit.compacted().is_none_or(|compacted| compacted > exact.rev());
     exact.for_each_row(&exact.survivors_of_compaction()?, |revision, row| {
-        (work.show)("merging", revision.main as u64, exact.rev() as u64);
+        work.host.show("merging", revision.main as u64, exact.rev() as u64);
         let key = header(row).unwrap_or_default().key;
         // The tombstones of the last revision stay, because a store takes its revision from its rows.
         let is_needed = revision.main == exact.rev() || exact.locate(key, b"", 0, 1)?.0 == [revision];

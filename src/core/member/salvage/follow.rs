@@ -6,13 +6,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use lockstep_core::member::apply::command::Command;
-use lockstep_core::member::apply::touched::Touch;
-use lockstep_core::member::auth::Change;
-use lockstep_core::mvcc::View;
-use lockstep_core::mvcc::read::{RangeOptions, Read};
-use lockstep_core::mvcc::salvage::Head;
-use lockstep_core::wal::salvage::Log;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::etcdserverpb::compare::CompareTarget;
 use lockstep_proto::mvccpb::KeyValue;
@@ -20,6 +13,13 @@ use lockstep_proto::raftpb::{Entry, EntryType};
 use prost::Message;
 
 use super::{Error, State, Work};
+use crate::member::apply::command::Command;
+use crate::member::apply::touched::Touch;
+use crate::member::auth::Change;
+use crate::mvcc::View;
+use crate::mvcc::read::{RangeOptions, Read};
+use crate::mvcc::salvage::Head;
+use crate::wal::salvage::Log;
 
 pub(super) const CHUNK_BYTES: usize = 4 << 20;
 

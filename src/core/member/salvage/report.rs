@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use lockstep_core::member::membership::Member;
-use lockstep_core::member::salvage::Decisions;
-use lockstep_core::member::summary::Summary;
-use lockstep_core::mvcc::View;
-use lockstep_core::mvcc::read::{self, RangeOptions, Read};
+
+use super::usable::Decisions;
+use crate::member::membership::Member;
+use crate::member::summary::Summary;
+use crate::mvcc::View;
+use crate::mvcc::read::{self, RangeOptions, Read};
 
 /// Ranges include both ends. One without a last number has an unknown end.
 #[derive(Debug, Default)]
-pub(crate) struct Report {
+pub struct Report {
     pub sources: Vec<&'static str>,
     pub corrected_bits: usize,
     /// The revision of the salvaged state.
@@ -50,7 +51,7 @@ pub(crate) struct Report {
 
 impl Report {
     /// Whether the keys are exactly those that the member had.
-    pub(crate) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         !self.has_diverged() && self.lost_keys.is_empty() && !self.is_searched
     }
 

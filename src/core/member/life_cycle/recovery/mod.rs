@@ -1,0 +1,12 @@
+//! What `cluster recover` must know before it makes a cluster of a survivor.
+//!
+//! ```text
+//! page    what is found at a member's URL
+//! survey  which members survive, and whether the quorum is lost
+//! ```
+
+mod page;
+mod survey;
+
+pub use self::page::{Answer, Member, PAGE, Page, Waiting, excerpt};
+pub use self::survey::{Prober, Refusal, Survey, Waiter};
