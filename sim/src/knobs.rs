@@ -107,7 +107,7 @@ knobs! {
     /// If this is not 0, this member has none of the three, like an earlier release.
     plain_member = 0,
     /// If this is not 0, the member on this machine announces only the entries that the previous release knows.
-    /// It is drawn in a tenth of the long runs.
+    /// It is drawn in a tenth of the long runs, and in a fifth of those with operators.
     previous_member = 0,
     /// `--auto-repair`. It is on in a server, but off in a scenario that does not set it.
     /// A third of the long runs have this knob or the next, and mostly faults of disks.

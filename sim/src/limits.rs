@@ -26,12 +26,14 @@ pub enum Circumstance {
     RestoredTwice,
     /// Empty members have started a cluster.
     Bootstrapped,
-    /// A member runs the previous release, which cannot skip revisions.
+    /// A member of this history runs the previous release, which cannot skip revisions.
     PreviousRelease,
     /// A clone has no original that answers.
     OriginalIsSilent,
     /// No history has a majority of voters that run on sound disks and are connected.
     MajorityIsLost,
+    /// The operator has added a learner, and `--max-learners` leaves no place for a member that rejoins.
+    LearnersAreFull,
     /// Only a lost leader knew that the change is committed which makes the others a majority.
     ChangeIsUnknown,
     /// A disk has damaged values, which the fleet does not repair.
@@ -70,7 +72,7 @@ const SILENT: &[&str] = &["writes are not answered", "reads are not answered", "
 
 const TABLE: &[Limit] = &[
     limit("a rolled-back disk votes", Circumstance::RolledBack, &[FORGETTING, IDLE]),
-    limit("an empty member is taken for new", Circumstance::TakenForNew, &[FORGETTING, IDLE]),
+    limit("an empty member is taken for new", Circumstance::TakenForNew, &[FORGETTING, IDLE, &["needless probes"]]),
     limit("several disks are rolled back", Circumstance::SeveralRolledBack, &[&["a known old copy votes"]]),
     limit("a member is forced", Circumstance::Forced, &[&[LOST], IDLE]),
     limit("two survivors are forced apart", Circumstance::RivalIsCutOff, &[&["two forced survivors serve"]]),
@@ -84,6 +86,11 @@ const TABLE: &[Limit] = &[
     limit("the previous release skips no revisions", Circumstance::PreviousRelease, &[&["a revision is used twice"]]),
     limit("a clone cannot ask its original", Circumstance::OriginalIsSilent, &[&["a clone runs"]]),
     limit("a majority is lost", Circumstance::MajorityIsLost, &[&[LOST, "no member serves"]]),
+    limit(
+        "a learner keeps a member from rejoining",
+        Circumstance::LearnersAreFull,
+        &[&["a voter is removed and not added", "a member does not rejoin"]],
+    ),
     limit("only the lost leader knew a change", Circumstance::ChangeIsUnknown, &[&["a sound majority does not serve"]]),
     limit("the fleet repairs no values", Circumstance::ValuesAreDamaged, &[IDLE]),
     limit("a limit of Raft", Circumstance::LeaderCannotYield, &[SILENT]),

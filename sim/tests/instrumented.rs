@@ -89,7 +89,7 @@ fn operators_expose_careless_automation() {
     let Some(sim) = Sim::find() else { return };
     for (mutation, seed, failure) in [
         ("former-log-replayed", 16, "a restore is undone"),
-        ("salvage-mixes-histories", 117, "a salvage hides a loss"),
+        ("salvage-mixes-histories", 117, "a salvage loses without a cause"),
         ("waiting-counts-as-dead", 182, "a read lacks an acknowledged write"),
         ("stranger-removes", 27, "another history removes a member"),
         ("stranger-sponsors", 63, "files are given up for another history"),

@@ -13,6 +13,7 @@ use lockstep_sim::knobs::Knobs;
 use lockstep_sim::ops::{LeaseOp, OpAnswer};
 use prost::Message;
 
+const LIMIT: &str = "a limit of Raft";
 const WRITES: Option<&str> = Some("writes are not answered");
 
 /// A script is a list of steps, each with its time in seconds, or with a range of seconds in which it is repeated.
@@ -37,11 +38,11 @@ const CASES: &[(&str, Option<&str>)] = &[
     ("6 stalled 1; 6..9 put 2 lost", None),
     ("6 stalled 1; 6..11 put 2 lost", WRITES),
     ("6 stalled 3; 6 put 2 lost", WRITES),
-    // A member that is cut from the leader is excused. The rest of its majority is not.
-    ("0 cut 1 2; 1..20 put 2 lost; 1..20 commit", None),
+    // A member that is cut from the leader is at a limit of Raft. The rest of its majority is not.
+    ("0 cut 1 2; 1..20 put 2 lost; 1..20 commit", Some(LIMIT)),
     ("0 cut 1 2; 1..20 put 3 lost; 1..20 append", WRITES),
     // A stalled leader that keeps its quorum cannot know that the member it does not reach is healthy.
-    ("0 cut 1 2; 0 stalled 1; 1..20 put 3 lost; 1..20 append", None),
+    ("0 cut 1 2; 0 stalled 1; 1..20 put 3 lost; 1..20 append", Some(LIMIT)),
     // Leases, with a TTL of 5 s.
     ("1 grant; 2 stalled 1; 4..5 renew 2 lost; 6 expire", Some("renewed lease is lost")),
     ("1 grant; 2 stalled 1; 2..8 renew 1 lost; 8 expire", None),
@@ -200,7 +201,9 @@ impl Cluster {
     }
 
     fn show(&mut self, seen: &Seen) -> Result<(), Objection> {
-        self.checker.see(self.now_us, seen)
+        let objection = self.checker.see(self.now_us, seen);
+        objection
+            .map_err(|it| if self.checker.circumstances().is_empty() { it } else { Objection { place: LIMIT, ..it } })
     }
 }
 

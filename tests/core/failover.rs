@@ -59,7 +59,11 @@ fn clients_hardly_notice_a_failure() {
         let until = if lines.contains("for 14s") { 15 } else { 10 };
         let text = format!("members {members}; until {until}s; {ALL_ON}; {lines}").replace("served", ALL_SERVED);
         let scenario = Scenario::parse(&text.replace(';', "\n")).expect(lines);
-        assert_eq!(world::run(Script::Scenario(scenario), Options::default()).verdict, Verdict::Ok, "{lines}");
+        match world::run(Script::Scenario(scenario), Options::default()).verdict {
+            // Only a line that expects a long gap may meet a limit of Raft.
+            Verdict::Limit(met) if lines.contains("gap above") => assert_eq!(met.names(), "a limit of Raft"),
+            verdict => assert_eq!(verdict, Verdict::Ok, "{lines}"),
+        }
     }
 }
 

@@ -26,6 +26,7 @@ mod large_events;
 mod large_revisions;
 mod lease_calls;
 mod life_cycle;
+mod limits;
 mod linearizability;
 mod lists;
 mod lock_queue;

@@ -255,7 +255,7 @@ fn a_wiped_member_gets_no_store_under_its_former_id() {
 
 #[test]
 fn recovery_and_salvage_keep_acknowledged_writes() {
-    check("4s stop 3; 7s damage-log 1,2; 7s start 3; 11s recover 3", "machine 1 may have writes");
+    check("4s stop 3; 7s damage-log 1,2; 7s start 3; 11s recover 3", "m1 may have acknowledged writes");
     check("7s stop 1,2; 11s recover 3", "3 is recovered");
     check("4s save 1; 4s restore 1,2,3 from 1; 12s salvage 1 from 1; 12s stop 1,2,3", "1 is salvaged");
 }

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::Path;
 
 use lockstep_sim::knobs::{Knobs, Profile};
-use lockstep_sim::report::{Report, Verdict};
+use lockstep_sim::report::Report;
 use lockstep_sim::runner;
 use lockstep_sim::scenario::{Expect, Scenario};
 use lockstep_sim::world::{Options, Script, run};
@@ -23,7 +23,7 @@ fn of_seed(seed: u64, members: u64, profile: Profile) -> Report {
 }
 
 fn passed(report: &Report) {
-    if report.verdict != Verdict::Ok {
+    if !report.verdict.has_passed() {
         panic!(
             "seed {:?}: {:?}\n{}\nthe end of the trace:\n{}",
             report.seed, report.verdict, report.knobs, report.trace_tail

@@ -59,10 +59,8 @@ pub(crate) struct Tested {
 
 impl fmt::Display for Tested {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.cancelled_watches {
-            Some(count) => write!(out, "{count} watches cancelled, {} leases expired", self.expired_leases),
-            None => write!(out, "{} leases expired (TLS hides cancelled watches)", self.expired_leases),
-        }
+        let cancelled = self.cancelled_watches.map_or("hidden by TLS".to_owned(), |count| count.to_string());
+        write!(out, "cancelled watches: {cancelled}, expired leases: {}", self.expired_leases)
     }
 }
 

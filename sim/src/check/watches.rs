@@ -41,6 +41,8 @@ use super::{Checker, Objection, Seen, WatchEvent, object};
 use crate::ops::WatchSpec;
 use crate::words::text;
 
+const ENDINGS: [EtcdError; 3] = [EtcdError::NoLeader, EtcdError::TimeoutWaitAppliedIndex, EtcdError::Stopped];
+
 #[derive(Debug, Default)]
 pub struct Watches {
     /// Revision -> its rows, each with the previous row of the same key.
@@ -205,8 +207,8 @@ impl Watches {
                 watcher.next = watcher.next.max(*revision);
             }
             WatchEvent::Canceled => drop(self.watchers.remove(&name)),
-            // The checker `no-leader` judges this error.
-            WatchEvent::Refused { error } if *error == EtcdError::NoLeader.message() => watcher.is_live = false,
+            // The checker `no-leader` judges the errors that end a whole stream.
+            WatchEvent::Refused { error } if ENDINGS.iter().any(|it| it.message() == *error) => watcher.is_live = false,
             WatchEvent::Refused { error } => {
                 let story = format!("watcher {name} ({}) at member {member}: {error}", watcher.spec);
                 return object("watch refused", story);

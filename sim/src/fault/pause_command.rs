@@ -2,8 +2,8 @@
 //!
 //! # Model
 //!
-//! The processes get SIGSTOP, and later SIGCONT. That is what a long garbage collection or a frozen container does to an
-//! application: its leases can expire, and its timeouts pass. A simulated run has no command.
+//! The processes get SIGSTOP, and later SIGCONT. That is what a long garbage collection or a frozen container does to
+//! an application: its leases can expire, and its timeouts pass. A simulated run has no command.
 
 use super::built_in::BuiltIn;
 use super::links::lasting;

@@ -224,12 +224,12 @@ impl Row {
         });
         let mut object = figures::add_json(object, &self.figures);
         object["snapshots"] = json!(self.snapshots);
+        object["notes"] = json!(self.notes);
         let met = if let Verdict::Limit(met) = &self.verdict { Some(&met.0) } else { None };
         let limits = met.into_iter().flatten();
         object["limits"] = limits
             .map(|(name, it)| json!({"name": name, "lost_writes": it.lost_writes.len(), "rules": it.rules}))
             .collect();
-        object["notes"] = json!(self.notes);
         object["marks"] = json!(self.marks);
         object
     }

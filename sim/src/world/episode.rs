@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use super::plot;
 use crate::fault::Fault;
-use crate::knobs::{Knobs, LEAST_PHASE_MS};
+use crate::knobs::{Knobs, LEAST_PHASE_MS, MOST_LANES};
 use crate::random::{Purpose, Random};
 use crate::scenario::parse_fault;
 
@@ -302,6 +302,7 @@ pub(crate) const OPERATORS: Subject = Subject {
         ("spares", &[4]),
         ("request_timeout_ms", &[2_000]),
         ("segment_bytes", &[4_096, 16_384]),
+        ("previous_member", &[0, 0, 0, 0, 0, 0, 0, 0, 1, 3]),
     ],
 };
 
@@ -337,6 +338,7 @@ impl Subject {
         for (name, values) in COMMON_KNOBS.iter().chain(self.knobs) {
             knobs.set(name, *random.pick(values)).expect("the table names knobs");
         }
+        knobs.watch_lanes = *random.pick(&[1, 2, MOST_LANES]);
         knobs.episode = Some(plot);
         knobs
     }

@@ -4,6 +4,7 @@ use lockstep_core::sometimes;
 
 use super::health;
 use super::site::{Failure, Site};
+use crate::limits::Circumstance;
 
 /// The relay of this member has had a tick, and `has_probed` in it.
 pub(super) fn audit(site: &mut Site, id: u64, has_probed: bool) -> Result<(), Failure> {
@@ -15,7 +16,9 @@ pub(super) fn audit(site: &mut Site, id: u64, has_probed: bool) -> Result<(), Fa
     let has_leader = || site.cluster.belongs(id) && !site.leaders().is_empty();
     if health.links.is_empty() && has_leader() && health::settled(site, 5).is_some() {
         let carries = site.machine(id).member.relay().is_some_and(|it| !it.stranded_without(id, &voters).is_empty());
-        if has_probed || carries {
+        // Wiped members whose guards have opened run a second cluster.
+        let stray = (site.was_wiped(id) && !site.machines[&id].is_guarded).then_some(Circumstance::TakenForNew);
+        if (has_probed || carries) && !site.limits.excuses("needless probes", stray.as_slice(), &[]) {
             return fail("needless probes", format!("member {id} probes or relays, but all links have long worked"));
         }
     }

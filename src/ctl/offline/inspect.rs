@@ -94,7 +94,7 @@ impl Stopped {
 
     /// The markers beside store and log.
     pub(crate) fn files(&self) -> Files {
-        Files { disk: self.disk.clone(), wal_disk: self.wal_disk.clone(), wal_dir: format!("./{}", self.wal_dir) }
+        Files { disk: self.disk.clone(), wal_disk: self.wal_disk.clone(), wal_dir: self.wal_dir.clone() }
     }
 
     /// Opens the store and verifies the checksum of every page.

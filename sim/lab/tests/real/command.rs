@@ -112,5 +112,5 @@ fn watches_that_a_compaction_cancels_are_counted() {
          sys.argv[2].encode()))' $ETCDCTL_ENDPOINTS/v3/watch '{watch}'"
     );
     let bench = bench("members 1; until 3s; load get every 1s; 2s compact 1", &command);
-    bench.check(&[lockstepd()], "file --ready go", 0, "command     2 watches cancelled, 0 leases expired");
+    bench.check(&[lockstepd()], "file --ready go", 0, "command     cancelled watches: 2, expired leases: 0");
 }

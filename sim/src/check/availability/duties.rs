@@ -9,7 +9,7 @@
 //! a member campaigns                the bound of recovery begins anew, for a few elections
 //! ```
 //!
-//! A limit of Raft is no exemption. It restarts the bound whose violation is a failure, and leaves a second one running.
+//! A limit of Raft is no exemption. It restarts the bound whose violation is a failure, but not a second one.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +65,7 @@ pub(super) struct Owed {
     pub recovers_since_us: u64,
     /// The same, but stalls and elections do not count.
     pub undisturbed_since_us: u64,
-    /// The same as `recovers_since_us`, but limits of Raft do not count. `None` while it would owe nothing without them.
+    /// The same as `recovers_since_us`, but limits of Raft do not count. `None` while it owes nothing anyway.
     pub obliged_since_us: Option<u64>,
     pub snapshot_until_us: u64,
     snapshots: u32,

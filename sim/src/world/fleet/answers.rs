@@ -10,6 +10,7 @@ use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRe
 use lockstep_proto::mvccpb::Event;
 use lockstep_proto::mvccpb::event::EventType;
 
+use super::host::home;
 use super::ledger::{KEY_PREFIX, Ledger, Past, Truth, Writes};
 use crate::limits::{Circumstance, LOST};
 use crate::random::{Purpose, Random};
@@ -82,16 +83,16 @@ impl Ledger {
         sometimes!("judged: fleet acknowledges a write");
         self.demand_writes(truth, write.after, shown, LOST);
         self.promised.insert(write.number);
-        let before = self.acknowledged;
+        let (before, previous) = (self.acknowledged, self.previous);
         (self.acknowledged, truth.is_rolled_back) = (before + 1, false);
         let lineage = self.lineage(&truth.past).expect("it has committed a request");
         lineage.acknowledged.insert(write.number, before);
         lineage.ids.insert(truth.member_id, true);
-        let floor = lineage.floor;
+        let (floor, has_previous) = (lineage.floor, lineage.members.1.iter().any(|member| home(member) == previous));
         sometimes!(floor > 0, "judged: fleet's revision after a recovery");
         if revision <= floor {
             let story = format!("writes at {revision}, but clients saw {floor} before its history began");
-            self.object_in(self.has_previous.then_some(Circumstance::PreviousRelease), USED_TWICE, &story);
+            self.object_in(has_previous.then_some(Circumstance::PreviousRelease), USED_TWICE, &story);
         }
         self.seen = self.seen.max(revision);
     }

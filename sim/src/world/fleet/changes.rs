@@ -95,7 +95,10 @@ impl Fleet {
         let replicas = replica::ids(leader.membership()).len() + usize::from(is_replica);
         let max_learners = Some(replica::limit_with(leader.membership(), MAX_LEARNERS, replicas));
         self.propose(by, &Change::Add { member, max_learners }, is_replica)?;
-        self.judge(by, |ledger, truth| ledger.is_reconfigured(truth));
+        self.judge(by, |ledger, truth| match ledger.lineage(&truth.past) {
+            Some(lineage) if verb == Verb::Standby => _ = lineage.standbys.insert(at),
+            _ => ledger.is_reconfigured(truth),
+        });
         let host = self.host(at);
         (host.named, host.joins, host.is_enabled, host.is_replica) = (named, true, true, is_replica);
         Ok(())

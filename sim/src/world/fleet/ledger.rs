@@ -39,6 +39,7 @@ use crate::limits::{Circumstance, LOST};
 use crate::world::site::{Failure, Site};
 
 pub(super) const KEY_PREFIX: &str = "write/";
+const REMOVES: &str = "another history removes a member";
 const UNDONE: &str = "a restore is undone";
 
 /// The numbers of writes.
@@ -123,6 +124,8 @@ pub(super) struct Lineage {
     pub replicas: Vec<u64>,
     /// The machines whose voter a sponsor has removed.
     pub unseated: BTreeSet<u64>,
+    /// The machines that the operator has added as learners.
+    pub standbys: BTreeSet<u64>,
     pub amnesia: Option<Amnesia>,
 }
 
@@ -148,8 +151,8 @@ pub(super) struct Ledger {
     pub sent: u64,
     /// The writes that any history has acknowledged.
     pub promised: Writes,
-    /// A machine runs the previous release.
-    pub has_previous: bool,
+    /// The machine that runs the previous release, or 0.
+    pub previous: u64,
     objections: Vec<Objection>,
 }
 
@@ -185,8 +188,8 @@ impl Lineage {
 }
 
 impl Ledger {
-    pub(super) fn new(has_previous: bool) -> Ledger {
-        Ledger { has_previous, ..Ledger::default() }
+    pub(super) fn new(previous: u64) -> Ledger {
+        Ledger { previous, ..Ledger::default() }
     }
 
     /// Returns the first objection since the last call that no limit excuses.
@@ -234,7 +237,8 @@ impl Ledger {
     }
 
     /// Objects to the acknowledged writes that are not `shown` in the end, when the histories `serving` serve.
-    pub(super) fn ends(&mut self, serving: &BTreeSet<usize>, shown: &Writes) {
+    /// `idle` is the circumstance if none does.
+    pub(super) fn ends(&mut self, serving: &BTreeSet<usize>, idle: Circumstance, shown: &Writes) {
         let mut counted = shown.clone();
         // The latest history comes first: it has inherited the writes of those that it was forced out of.
         for index in (0..self.lineages.len()).rev() {
@@ -242,7 +246,7 @@ impl Ledger {
             let lost = Vec::from_iter(acknowledged.filter(|it| self.promised.contains(it) && counted.insert(*it)));
             let circumstances = match serving {
                 _ if serving.contains(&index) => Vec::new(),
-                _ if serving.is_empty() => vec![Circumstance::MajorityIsLost],
+                _ if serving.is_empty() => vec![idle],
                 others => others.iter().map(|other| self.parting(index, *other)).collect(),
             };
             self.loses(&Past::Of(index), lost, &circumstances, LOST, "and all others end without");
@@ -407,12 +411,21 @@ impl Ledger {
         }
     }
 
+    /// `salvage` has refused this backup, or reports a loss, although the log has all entries since a restore.
+    pub(super) fn doubts(&mut self, truth: &Truth, backup: Saved) {
+        let is_origin =
+            |lineage: &mut Lineage| !lineage.first.is_empty() && lineage.beginning == Past::Restored(backup);
+        if !truth.is_damaged() && !truth.lacks_values && self.lineage(&truth.past).is_some_and(is_origin) {
+            self.object("a salvage loses without a cause", "has its whole log, and the snapshot that it began with");
+        }
+    }
+
     /// The member stops because a peer calls it removed.
     pub(super) fn is_dismissed(&mut self, truth: &mut Truth, by: &Past) {
         let is_late_restore = matches!(truth.past, Past::Restored(_)) && self.is_left_out(&truth.past, by);
         truth.is_left_out |= is_late_restore || self.succeeds(by, &truth.past);
         sometimes!(truth.is_left_out, "judged: fleet's former member stops");
-        let (place, story) = ("another history removes a member", "stops on the word of a member of another history");
+        let (place, story) = (REMOVES, "stops on the word of a member of another history");
         if is_late_restore {
             self.object_in([Circumstance::RestoredTwice], place, story);
         } else if !self.is_left_out(&truth.past, by) && truth.past != Past::Empty {
@@ -425,7 +438,7 @@ impl Ledger {
         sometimes!("judged: fleet's rivals meet");
         truth.is_left_out = true;
         if !self.is_left_out(&truth.past, rival) {
-            self.object("another history removes a member", "yields to a cluster that is no rival");
+            self.object(REMOVES, "yields to a cluster that is no rival");
         }
     }
 
@@ -509,10 +522,10 @@ impl Ledger {
             }
             (Past::Empty, _) => {}
             (own, _) if self.beginning(own) == self.beginning(other) => {}
-            (Past::Restored(_), _) => {
+            (Past::Restored(_), _) if place != REMOVES => {
                 self.object(UNDONE, &format!("{deed} from before its restore, or with another snapshot"))
             }
-            (Past::Of(_), _) => self.object(place, &format!("{deed} of another history")),
+            _ => self.object(place, &format!("{deed} of another history")),
         }
     }
 

@@ -90,7 +90,7 @@ impl Fleet {
             backups: BTreeMap::new(),
             retention: None,
             reverted: Vec::new(),
-            ledger: Ledger::new(knobs.previous_member > 0),
+            ledger: Ledger::new(knobs.previous_member),
             said: Vec::new(),
             knobs,
         }

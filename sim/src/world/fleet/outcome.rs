@@ -12,7 +12,7 @@ use lockstep_core::sometimes;
 use super::Fleet;
 use super::answers::{Lease, TTL_MS};
 use super::host::{Host, Process, home};
-use super::ledger::{Ledger, Past, Truth, Writes, writes_in};
+use super::ledger::{Ledger, Lineage, Past, Truth, Writes, writes_in};
 use crate::limits::Circumstance;
 use crate::world::site::{Failure, Site};
 
@@ -25,11 +25,12 @@ type Objection = Option<(u64, &'static str)>;
 impl Fleet {
     pub(in crate::world) fn check_the_end(&mut self, site: &mut Site) -> Result<(), Failure> {
         let quiet_ms = self.timeouts_ms(QUIET_TIMEOUTS);
-        if self.now.saturating_since(self.last_act) < quiet_ms {
-            let note =
-                format!("the end is not judged, because it comes within {quiet_ms} ms of the operator's last act");
+        let is_quiet = self.now.saturating_since(self.last_act) >= quiet_ms;
+        self.demand_all_writes(is_quiet);
+        if !is_quiet {
+            let note = format!("who serves in the end is not judged: the operator has acted in the last {quiet_ms} ms");
             site.counted.notes.push(note);
-            return Ok(());
+            return self.ledger.verdict(site);
         }
         self.demand_service();
         for at in 1..=self.knobs.machines() {
@@ -42,7 +43,6 @@ impl Fleet {
                 self.judge(at, |ledger, _| ledger.object_in(circumstance, "two forced survivors serve", &story));
             }
         }
-        self.demand_all_writes();
         self.ledger.verdict(site)
     }
 
@@ -115,8 +115,9 @@ impl Fleet {
         }
     }
 
-    /// If no member serves, a write counts as kept while a sound volume has it.
-    fn demand_all_writes(&mut self) {
+    /// If no member serves, a write counts as kept while a sound volume has it. Until the quiet time has passed, so it
+    /// does on each volume of a history that serves.
+    fn demand_all_writes(&mut self, is_quiet: bool) {
         let (mut serving, mut shown) = (BTreeSet::new(), Writes::new());
         for (at, host) in self.hosts.iter().filter(|(at, _)| self.serves(**at)) {
             if let (Past::Of(index), Some(running)) = (&host.volume.truth.past, self.running(*at)) {
@@ -128,7 +129,12 @@ impl Fleet {
             shown = self.readable(|_| true);
             shown.extend(self.hosts.values().flat_map(|host| &host.unmounted).flat_map(|it| &it.truth.writes));
         }
-        self.judge(1, |ledger, _| ledger.ends(&serving, &shown));
+        let mut truths = self.hosts.values().map(|host| &host.volume.truth);
+        let may_serve_soon = |truth: &&Truth| !is_quiet && matches!(truth.past, Past::Of(it) if serving.contains(&it));
+        shown.extend(truths.clone().filter(may_serve_soon).flat_map(|truth| &truth.writes));
+        let is_restored = truths.any(|truth| matches!(truth.past, Past::Restored(_)));
+        let idle = if is_restored { Circumstance::Restored } else { Circumstance::MajorityIsLost };
+        self.judge(1, |ledger, _| ledger.ends(&serving, idle, &shown));
     }
 
     /// What may keep the sound majority of this history from serving.
@@ -139,7 +145,10 @@ impl Fleet {
             !voters.is_empty() && 2 * fit.iter().filter(|it| voters.contains(&it.id)).count() <= voters.len()
         };
         let lacks_values = self.hosts.values().any(|host| host.volume.truth.lacks_values);
+        let Lineage { members: (_, members), standbys, .. } = &self.ledger.lineages[index];
+        let has_standby = members.iter().any(|member| member.is_learner && standbys.contains(&home(member)));
         let found = [
+            has_standby.then_some(Circumstance::LearnersAreFull),
             self.ledger.amnesia(&past),
             self.is_left_out(&past).then_some(Circumstance::Forced),
             fit.iter().all(is_unaware).then_some(Circumstance::ChangeIsUnknown),
@@ -174,13 +183,9 @@ impl Fleet {
             return Some((at, "a sound majority does not serve"));
         }
 
-        let (replicas, learners): (Vec<&Member>, Vec<_>) = lineage
-            .members
-            .1
-            .iter()
-            .filter(|it| it.is_learner)
-            .partition(|member| lineage.replicas.contains(&member.id));
-        let replicas = Vec::from_iter(replicas.into_iter().filter(|member| self.hosts[&home(member)].is_replica));
+        let is_replica =
+            |member: &&Member| lineage.replicas.contains(&member.id) && self.hosts[&home(member)].is_replica;
+        let replicas = Vec::from_iter(lineage.members.1.iter().filter(|member| member.is_learner).filter(is_replica));
         sometimes!(replicas.iter().any(is_fit), "judged: fleet's replica serves");
         if let Some(at) = replicas.iter().copied().filter(is_fit).map(home).find(|at| !self.serves(*at)) {
             return Some((at, "a replica does not serve"));
@@ -208,7 +213,6 @@ impl Fleet {
         sometimes!(lineage.unseated.iter().any(can_rejoin), "judged: fleet's member has rejoined");
         let removed = lineage.unseated.iter().copied().filter(can_rejoin).find(|at| !self.serves(*at));
         let listed = listed().map(|member| home(member)).filter(can_rejoin).find(|at| !self.serves(*at));
-        let listed = listed.filter(|_| learners.is_empty());
         removed.map(|at| (at, "a voter is removed and not added")).or(listed.map(|at| (at, "a member does not rejoin")))
     }
 

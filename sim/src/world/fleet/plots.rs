@@ -76,8 +76,8 @@ const PLOTS: &[&str] = &[
     // The force flag is left over in a cluster that has grown again.
     "0 stop B,C; 0 force A; 2000 wipe B,C; 0 add b; 7000 add c; 3000 crash A; 3000..6000 crash|- A|A,B,C",
     // Two survivors are forced: in turn, or while they cannot meet.
-    "0 stop B,C; 0 force A; 2000 isolate|stop|- A; 0 force b; 0 start b; 2000 unforce|- A,b; 0..3000 connect A; \
-     0 start A",
+    "0 stop B,C; 0 force A; 2000 isolate|stop|- A; 0 force b; 0 start b; 2000 unforce|- A,b; \
+     0..3000 connect|connect|- A; 0 start A",
     // A member that lags is forced beside the others, which may fail later.
     "0 stop A; 2000 force A; 0 stop|-|- C; 0 start A; 3000 unforce|stop|- A|B,C",
     // A restore leaves out a voter or a replica, which then needs a repair.

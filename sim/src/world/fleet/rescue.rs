@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep_core::bit_flip::Corrector;
 use lockstep_core::interop::store::{self, Everything};
-use lockstep_core::member::boot::STORE_PATH;
+use lockstep_core::member::boot::{STORE_PATH, restored_at};
 use lockstep_core::member::life_cycle::recovery::{self, Answer, Page, Prober, Survey, Waiting};
 use lockstep_core::member::membership::{Member, Membership, replica};
 use lockstep_core::member::remains::Remains;
@@ -62,7 +62,7 @@ impl Fleet {
     /// destroyed. The result becomes the snapshot of `at`, unless the command reports a loss or a doubt.
     pub(super) fn salvage(&mut self, at: u64, from: u64) -> Result<(), Box<dyn Error>> {
         self.kill(at);
-        let (host, (file, _)) = (&self.hosts[&at], self.backups.get(&from).ok_or("there is no such snapshot")?);
+        let (host, (file, saved)) = (&self.hosts[&at], self.backups.get(&from).ok_or("there is no such snapshot")?);
         let copy = Arc::new(host.volume.disk.fork());
         if !host.volume.truth.is_damaged() && !host.volume.truth.lacks_values {
             copy.remove(STORE_PATH)?;
@@ -73,11 +73,21 @@ impl Fleet {
         let Scratch { disk, folder } = work.host.scratch().map_err(salvage::Error::Host)?;
         store::load(&disk, STORE, Bytes::copy_from_slice(file), file.len() as u64, &mut Everything)?;
         let backup = State { replay: Replay::open_written(disk, STORE)?, sources: vec!["backup"], _folder: folder };
-        let mut state = salvage::rebuild(&damaged, vec![backup], 0, &mut work)?;
-        salvage::settle(&mut state, &damaged, Accepted { allow_auth_off: true, bump_revision: None }, &mut report)?;
-        if !report.is_complete() {
-            return Err("the salvage reports a loss or a doubt".into());
-        }
+        let accepted = Accepted { allow_auth_off: true, bump_revision: None };
+        let rebuilt = salvage::rebuild(&damaged, vec![backup], 0, &mut work);
+        let settled =
+            rebuilt.and_then(|mut state| salvage::settle(&mut state, &damaged, accepted, &mut report).map(|()| state));
+        let state = match settled {
+            Ok(state) if report.is_complete() => state,
+            other => {
+                let (log, saved) = (&damaged.log, saved.clone());
+                // The first record of a restored log names the entry after which it begins.
+                if log.snapshot.1 == restored_at(1).term && log.reach(log.snapshot.0) == log.last_index && !log.is_cut {
+                    self.judge(at, |ledger, truth| ledger.doubts(truth, saved));
+                }
+                return Err(other.err().map_or("the salvage reports a loss or a doubt".into(), Into::into));
+            }
+        };
         let (view, salvaged) = (state.replay.applier.view(), writes_in(&state.replay.applier.view()));
         self.say(at, format_args!("is salvaged with {} writes", salvaged.len()));
         self.judge(at, |ledger, truth| ledger.salvages(truth, &salvaged));

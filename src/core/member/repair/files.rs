@@ -350,7 +350,9 @@ impl Files {
 
     /// The places of a note: beside the log, and in the data directory.
     fn places(&self, name: &str) -> [(&dyn Disk, String); 2] {
-        [(&*self.wal_disk, format!("{}/{name}", self.wal_dir)), (&*self.disk, format!("{MEMBER_DIR}/{name}"))]
+        // The log may be at the root of its disk.
+        let beside_log = if self.wal_dir.is_empty() { name.to_owned() } else { format!("{}/{name}", self.wal_dir) };
+        [(&*self.wal_disk, beside_log), (&*self.disk, format!("{MEMBER_DIR}/{name}"))]
     }
 }
 

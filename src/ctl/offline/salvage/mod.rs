@@ -1,8 +1,8 @@
 //! Makes a new data directory from a damaged one, which is only read. The core's [`salvage`](mod@salvage) decides what
 //! the new one has.
 //!
-//! The intermediate states are stores in temporary folders within the unfinished directory. The last one is copied as by
-//! a restore, without its history.
+//! The intermediate states are stores in temporary folders within the unfinished directory. The last one is copied as
+//! by a restore, without its history.
 
 mod copies;
 
