@@ -34,10 +34,6 @@ pub enum Circumstance {
     MajorityIsLost,
     /// The operator has added a learner, and `--max-learners` leaves no place for a member that rejoins.
     LearnersAreFull,
-    /// Only a lost leader knew that the change is committed which makes the others a majority.
-    ChangeIsUnknown,
-    /// A disk has damaged values, which the fleet does not repair.
-    ValuesAreDamaged,
     /// The leader works, or cannot know that it should yield, and is faulty or out of this member's reach.
     LeaderCannotYield,
 }
@@ -91,8 +87,6 @@ const TABLE: &[Limit] = &[
         Circumstance::LearnersAreFull,
         &[&["a voter is removed and not added", "a member does not rejoin"]],
     ),
-    limit("only the lost leader knew a change", Circumstance::ChangeIsUnknown, &[&["a sound majority does not serve"]]),
-    limit("the fleet repairs no values", Circumstance::ValuesAreDamaged, &[IDLE]),
     limit("a limit of Raft", Circumstance::LeaderCannotYield, &[SILENT]),
 ];
 

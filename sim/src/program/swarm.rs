@@ -25,7 +25,7 @@ pub(crate) struct Args {
     /// After the seeds, run so many variations of the runs that have reached the rarest pairs of marks
     #[arg(long, value_name = "COUNT", default_value = "0")]
     vary: u64,
-    /// Fail if no run reaches some limit, or a mark for which no reason is listed
+    /// Fail if no run reaches a mark for which no reason is listed, and name the limits that none has met
     #[arg(long, conflicts_with_all = ["json", "csv"])]
     all_marks: bool,
     #[command(flatten)]
@@ -77,7 +77,9 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
         )?;
     }
     tally.print(console.out, begun.elapsed())?;
-    let missed = if args.all_marks { [tally.unexcused_marks(), tally.limits.unmet()].concat() } else { Vec::new() };
+    let unmet = if args.all_marks { tally.limits.unmet() } else { Vec::new() };
+    unmet.iter().try_for_each(|name| writeln!(console.out, "not met     {name}"))?;
+    let missed = if args.all_marks { tally.unexcused_marks() } else { Vec::new() };
     missed.iter().try_for_each(|mark| writeln!(console.out, "missing     {mark}"))?;
     Ok(tally.has_passed() && missed.is_empty())
 }

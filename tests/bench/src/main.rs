@@ -91,7 +91,7 @@ load: one run against servers that are up; prints JSON
 
 breadth: the CPU time of every feature through every interface, for a store and for ten times that; prints Markdown,
 with the worst ratio first. etcdctl, etcdutl and lockstepctl are looked for beside the servers
-  --a --b --dir        as below   --v2 PATH: etcd 3.4, for the v2 API (etcd)
+  --a --b --dir        as below   --v2 PATH: etcd 3.4, for the v2 API (Debian's)
   --only LIST          the rows with one of these in their name, such as `gRPC: list,v2`
   --keys N             of the smaller store (20000)   --value-size B: (200)
   --seed N             for the keys, their values and their order (1)   --rounds N: of each row (3)

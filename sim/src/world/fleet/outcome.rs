@@ -139,20 +139,13 @@ impl Fleet {
 
     /// What may keep the sound majority of this history from serving.
     fn hindrances(&self, index: usize) -> Vec<Circumstance> {
-        let (past, (fit, _)) = (Past::Of(index), self.voters(index));
-        let is_unaware = |member: &&Member| {
-            let voters = self.running(home(member)).map(|running| running.member.voters()).unwrap_or_default();
-            !voters.is_empty() && 2 * fit.iter().filter(|it| voters.contains(&it.id)).count() <= voters.len()
-        };
-        let lacks_values = self.hosts.values().any(|host| host.volume.truth.lacks_values);
+        let past = Past::Of(index);
         let Lineage { members: (_, members), standbys, .. } = &self.ledger.lineages[index];
         let has_standby = members.iter().any(|member| member.is_learner && standbys.contains(&home(member)));
         let found = [
             has_standby.then_some(Circumstance::LearnersAreFull),
             self.ledger.amnesia(&past),
             self.is_left_out(&past).then_some(Circumstance::Forced),
-            fit.iter().all(is_unaware).then_some(Circumstance::ChangeIsUnknown),
-            lacks_values.then_some(Circumstance::ValuesAreDamaged),
         ];
         found.into_iter().flatten().collect()
     }

@@ -56,8 +56,9 @@ fn embedded(site: &mut Site) -> Cost {
     let mut cluster = Cluster::start(&site.program, &[0; 3], &site.cluster.dir().join("new"), &[])?;
     let (endpoint, put) = (cluster.endpoints().remove(0), site.input.put("greeting".into(), 0));
     let before = children_seconds();
-    cluster.kill(2);
-    on_this_thread(client::unary::<PutResponse>(&endpoint, client::PUT, &put))?;
+    cluster.signal(2, libc::SIGTERM);
+    // The member may lead, and take the write with it.
+    crate::servers::retry(|| on_this_thread(client::unary::<PutResponse>(&endpoint, client::PUT, &put)))?;
     cluster.respawn(2)?;
     cluster.wait_up()?;
     drop(cluster);

@@ -44,7 +44,7 @@ impl Line {
 
 pub fn main(mut args: Args) -> Result<bool, String> {
     let sides = sides(&mut args)?;
-    let with_v2 = args.value("--v2", PathBuf::from("etcd"))?;
+    let with_v2 = args.value("--v2", PathBuf::from("/usr/bin/etcd"))?;
     let (rounds, only): (usize, Vec<String>) = (args.value("--rounds", 3)?, args.list("--only", "")?);
     let (keys, value_bytes) = (args.value("--keys", 20_000)?, args.value("--value-size", 200)?);
     let (seed, dir) = (args.value("--seed", 1)?, args.value("--dir", PathBuf::from("target/bench"))?);
