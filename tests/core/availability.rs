@@ -70,12 +70,15 @@ const CASES: &[(&str, Option<&str>)] = &[
 #[test]
 fn outages_are_reported_and_nothing_else() {
     for (script, expected) in CASES {
-        let found = run(script).err();
-        assert_eq!(found.as_ref().map(|objection| objection.place), *expected, "{script}: {found:?}");
+        match (run(script), *expected) {
+            (Ok(has_met_limit), Some(LIMIT)) => assert!(has_met_limit, "{script}"),
+            (found, _) => assert_eq!(found.as_ref().err().map(|it| it.place), *expected, "{script}: {found:?}"),
+        }
     }
 }
 
-fn run(script: &str) -> Result<(), Objection> {
+/// Returns whether the script has met a limit of Raft.
+fn run(script: &str) -> Result<bool, Objection> {
     let mut steps = Vec::new();
     for step in script.split("; ") {
         let words: Vec<&str> = step.split(' ').collect();
@@ -88,7 +91,8 @@ fn run(script: &str) -> Result<(), Objection> {
         cluster.wait_until(second * 1_000_000)?;
         cluster.step(&words)?;
     }
-    cluster.wait_until(cluster.now_us + 1_000_000)
+    cluster.wait_until(cluster.now_us + 1_000_000)?;
+    Ok(cluster.has_met_limit)
 }
 
 fn number(word: &str) -> u64 {
@@ -97,6 +101,7 @@ fn number(word: &str) -> u64 {
 
 struct Cluster {
     checker: Availability,
+    has_met_limit: bool,
     now_us: u64,
     /// Numbers the requests, entries and terms.
     count: u64,
@@ -108,7 +113,8 @@ impl Cluster {
     fn new(backlog_bytes: u64) -> Result<Cluster, Objection> {
         let leader = Status { id: 1, term: 2, role: Role::Leader, ..Status::default() };
         let checker = Availability::new(&Knobs { backlog_bytes, early_election: 1, ..Knobs::plain(3, 60_000) });
-        let mut cluster = Cluster { checker, now_us: 0, count: 2, health: Health::default(), leader };
+        let mut cluster =
+            Cluster { checker, has_met_limit: false, now_us: 0, count: 2, health: Health::default(), leader };
         for status in [leader, Status { id: 2, ..Status::default() }, Status { id: 3, ..Status::default() }] {
             cluster.stepped(status)?;
         }
@@ -202,8 +208,9 @@ impl Cluster {
 
     fn show(&mut self, seen: &Seen) -> Result<(), Objection> {
         let objection = self.checker.see(self.now_us, seen);
-        objection
-            .map_err(|it| if self.checker.circumstances().is_empty() { it } else { Objection { place: LIMIT, ..it } })
+        let is_limit = objection.is_err() && !self.checker.circumstances().is_empty();
+        self.has_met_limit |= is_limit;
+        if is_limit { Ok(()) } else { objection }
     }
 }
 

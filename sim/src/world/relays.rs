@@ -17,7 +17,9 @@ pub(super) fn audit(site: &mut Site, id: u64, has_probed: bool) -> Result<(), Fa
     if health.links.is_empty() && has_leader() && health::settled(site, 5).is_some() {
         let carries = site.machine(id).member.relay().is_some_and(|it| !it.stranded_without(id, &voters).is_empty());
         // Wiped members whose guards have opened run a second cluster.
-        let stray = (site.was_wiped(id) && !site.machines[&id].is_guarded).then_some(Circumstance::TakenForNew);
+        let is_stray =
+            |other: &u64| site.was_wiped(*other) && site.is_running(*other) && !site.machines[other].is_guarded;
+        let stray = site.machines.keys().any(is_stray).then_some(Circumstance::TakenForNew);
         if (has_probed || carries) && !site.limits.excuses("needless probes", stray.as_slice(), &[]) {
             return fail("needless probes", format!("member {id} probes or relays, but all links have long worked"));
         }
