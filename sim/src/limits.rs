@@ -34,6 +34,8 @@ pub enum Circumstance {
     MajorityIsLost,
     /// The operator has added a learner, and `--max-learners` leaves no place for a member that rejoins.
     LearnersAreFull,
+    /// A disk has damaged values, which the fleet does not repair. So a leader may be unable to send a snapshot.
+    ValuesAreDamaged,
     /// The leader works, or cannot know that it should yield, and is faulty or out of this member's reach.
     LeaderCannotYield,
 }
@@ -87,6 +89,7 @@ const TABLE: &[Limit] = &[
         Circumstance::LearnersAreFull,
         &[&["a voter is removed and not added", "a member does not rejoin"]],
     ),
+    limit("the fleet repairs no values", Circumstance::ValuesAreDamaged, &[IDLE]),
     limit("a limit of Raft", Circumstance::LeaderCannotYield, &[SILENT]),
 ];
 

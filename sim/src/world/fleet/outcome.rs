@@ -146,6 +146,7 @@ impl Fleet {
             has_standby.then_some(Circumstance::LearnersAreFull),
             self.ledger.amnesia(&past),
             self.is_left_out(&past).then_some(Circumstance::Forced),
+            self.hosts.values().any(|host| host.volume.truth.lacks_values).then_some(Circumstance::ValuesAreDamaged),
         ];
         found.into_iter().flatten().collect()
     }
