@@ -124,7 +124,7 @@ pub(super) struct Lineage {
     pub replicas: Vec<u64>,
     /// The machines whose voter a sponsor has removed.
     pub unseated: BTreeSet<u64>,
-    /// The machines that the operator has added as learners.
+    /// The machines that the operator has added as learners, unless a sponsor has removed a voter in spite of them.
     pub standbys: BTreeSet<u64>,
     pub amnesia: Option<Amnesia>,
 }
@@ -464,8 +464,11 @@ impl Ledger {
 
     /// `is_outsider`: the applicant's flags are those of another cluster, which name one member of this one by mistake.
     pub(super) fn sponsors(&mut self, truth: &Truth, change: &Change, is_outsider: bool) {
-        let Some(Lineage { members: (_, members), unseated, .. }) = self.lineage(&truth.past) else { return };
-        unseated.extend(members.iter().filter(|member| member.id == change.id() && !member.is_learner).map(home));
+        let Some(Lineage { members: (_, members), unseated, standbys, .. }) = self.lineage(&truth.past) else { return };
+        if let Some(voter) = members.iter().find(|member| member.id == change.id() && !member.is_learner) {
+            unseated.insert(home(voter));
+            standbys.retain(|standby| members.iter().all(|member| home(member) != *standby));
+        }
         if is_outsider {
             self.object("an outsider becomes a member", "adds a member whose flags describe another cluster");
         }
