@@ -11,8 +11,8 @@ use lockstep_core::member::moments::{Moment, Moments};
 use lockstep_core::member::watch::Feed;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
-use lockstep_core::ports::clock::Instant as Monotonic;
 use lockstep_core::ports::clock::Instant;
+use lockstep_host::text::time;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::attachments::Attachments;
@@ -41,10 +41,7 @@ impl Views {
             watching,
             attachments: Attachments::default(),
             moments: Mutex::default(),
-            doubts: Mutex::new(Doubts::new(Reading {
-                unix_ms: lockstep_host::text::time::unix_ms(),
-                now: Monotonic(0),
-            })),
+            doubts: Mutex::new(Doubts::new(Reading { unix_ms: time::unix_ms(), now: Instant(0) })),
             began: std::time::Instant::now(),
             compaction_hashes: CompactionHashes::default(),
         }
@@ -66,10 +63,7 @@ impl Views {
     }
 
     pub(crate) fn read_clocks(&self) -> Reading {
-        Reading {
-            unix_ms: lockstep_host::text::time::unix_ms(),
-            now: Monotonic(self.began.elapsed().as_millis() as u64),
-        }
+        Reading { unix_ms: time::unix_ms(), now: Instant(self.began.elapsed().as_millis() as u64) }
     }
 
     pub(crate) fn compaction_hashes(&self) -> &CompactionHashes {

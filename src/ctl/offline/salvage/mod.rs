@@ -16,7 +16,7 @@ use lockstep_core::member::repair::with_doctor;
 pub(crate) use lockstep_core::member::salvage::Report;
 use lockstep_core::member::salvage::{self, Accepted, Damaged, Host, HostError, State, Work};
 use lockstep_core::member::skip::Plan;
-use lockstep_core::mvcc::read::{self};
+use lockstep_core::mvcc::read;
 use lockstep_core::mvcc::{self, Store};
 use lockstep_core::ports::bucket;
 use lockstep_core::ports::disk::Disk;
@@ -27,7 +27,7 @@ use super::archive::{self, Scratch};
 use super::directory::{self, MEMBER, STORE, Unfinished, real_disk};
 use super::ending::Ending;
 use super::inspect::{self, Stopped};
-use super::replay::{self};
+use super::replay;
 use super::{alarms, file, interrupt};
 
 /// Where a repair puts damaged files aside, in the data directory and in that of a separate log.
