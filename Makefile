@@ -85,7 +85,7 @@ quick: lint ## formatting, clippy, and the tests of core and simulator
 fmt: ## format the code
 	$(CARGO) fmt --all
 
-docs: ## write the generated pages of docs/reference
+docs: ## write the generated pages of docs/reference and docs/simulator
 	LOCKSTEP_UPDATE_DOCS=1 $(CARGO) test $(WORKSPACE) --test tidy --test it page_is_current
 
 chaos: sim-build ## simulate clusters and single components: make chaos SEEDS=1..500 (ARGS="--save failures")
@@ -213,7 +213,7 @@ lab: sim-build ## put lockstep-sim, its part for real members, and lockstepd int
 gallery: lab ## play docs/gallery on the simulator, lockstepd, ETCD and OLD_ETCD, and time the mutants; half an hour
 	$(LAB)/lockstep-sim real --gallery docs/gallery --jobs 3 --server $(LAB)/lockstepd --server "$(ETCD)" --old-server "$(OLD_ETCD)"
 	$(LAB)/lockstep-sim gallery docs/gallery
-	$(LAB)/lockstep-sim hunt >docs/gallery/hunt.md || [ $$? = 1 ]
+	$(LAB)/lockstep-sim hunt >docs/simulator/hunt.md || [ $$? = 1 ]
 
 mutants: sim-build ## check that the simulator finds every deliberate bug, within 40 minutes (ARGS="--id ack-before-fsync")
 	$(SIM) mutants $(ARGS)

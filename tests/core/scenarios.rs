@@ -703,7 +703,7 @@ fn the_reference_has_every_fault_and_workload() {
     let kinds = || lockstep_sim::fault::KINDS.iter().chain(lockstep_sim::fault::WRITTEN);
     // An example is a span of code in the text, or the first column of a block.
     let mut lines: Vec<&str> = Vec::new();
-    for part in include_str!("../../docs/reference/faults.md").split("```") {
+    for part in include_str!("../../docs/simulator/faults.md").split("```") {
         match part.strip_prefix("text\n") {
             Some(block) => lines.extend(block.lines().filter_map(|line| line.split("  ").next())),
             None => lines.extend(part.split('`').skip(1).step_by(2)),

@@ -10,17 +10,17 @@ use lockstep_sim::knobs::Knobs;
 use super::root;
 use super::tree::{File, Tree};
 
-/// A page's name in `docs/reference/`, the path of its source, and the function that makes its text from that path.
+/// A page's name in `docs/`, the path of its source, and the function that makes its text from that path.
 type Page = (&'static str, &'static str, fn(&str) -> String);
 
 const PAGES: &[Page] = &[
-    ("flags", "src/server/config/defs.rs", flags),
-    ("states", "src/core/member/life_cycle/table.rs", states),
-    ("knobs", "sim/src/knobs.rs", knobs),
-    ("faults", "sim/src/fault/", faults),
-    ("operations", "sim/src/ops/", operations),
-    ("checkers", "sim/src/check/", checkers),
-    ("bugs", "src/core/mutation/", bugs),
+    ("reference/flags", "src/server/config/defs.rs", flags),
+    ("reference/states", "src/core/member/life_cycle/table.rs", states),
+    ("simulator/knobs", "sim/src/knobs.rs", knobs),
+    ("simulator/faults", "sim/src/fault/", faults),
+    ("simulator/operations", "sim/src/ops/", operations),
+    ("simulator/checkers", "sim/src/check/", checkers),
+    ("simulator/bugs", "src/core/mutation/", bugs),
 ];
 
 const FLAGS: &str = "\
@@ -90,7 +90,7 @@ the checkers. [Blind mutants](../internals/simulator.md#blind-mutants) test the 
 #[test]
 fn each_page_is_current() {
     for (name, source, generate) in PAGES {
-        let path = root().join(format!("docs/reference/{name}.md"));
+        let path = root().join(format!("docs/{name}.md"));
         let expected = format!("<!-- Generated from `{source}` by `make docs`. -->\n\n{}", generate(source));
         if std::env::var_os("LOCKSTEP_UPDATE_DOCS").is_some() {
             std::fs::write(&path, &expected).expect("a writable page");
