@@ -138,7 +138,7 @@ fn states(_: &str) -> String {
             State::Tidying => ("completes the move, or deletes the marker", ""),
             State::Asking => ("asks its peers", ""),
             State::Waiting => ("waits", "start the other members"),
-            State::Repairing => ("[repairs itself](../operating/repair.md#self-repair)", ""),
+            State::Repairing => ("[repairs itself](recovery.md#self-repair)", ""),
             State::Joining => ("joins or bootstraps a cluster, unless a peer knows of an earlier start", ""),
             State::Booting => ("opens store and log", ""),
             State::Running => ("runs", ""),

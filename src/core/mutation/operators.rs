@@ -34,7 +34,7 @@ rows! {
     /// A watcher that resumes misses events, and a stale compare succeeds.
     RevisionsUsedAgain "revisions-used-again" {
         about: "a restored or forced cluster goes on at the revision of its data",
-        source: "docs/operating/recovery.md",
+        source: "docs/reference/recovery.md",
         checkers: &["operators"],
         trigger: &["operator"],
         members: 3,
@@ -134,7 +134,7 @@ rows! {
     /// It skips the leader's entries, and serves its own.
     ReusedTermUnnoticed "reused-term-unnoticed" {
         about: "a follower does not notice that old copies have used a term again",
-        source: "docs/operating/disk-copies.md",
+        source: "docs/reference/recovery.md",
         checkers: &["operators"],
         trigger: &["operator"],
         members: 3,

@@ -48,7 +48,7 @@ rows! {
     /// The member gives up sound files, and their votes, for nothing.
     AnyErrorIsDamage "any-error-is-damage" {
         about: "a start that fails for a full disk or a failed fsync counts as damage",
-        source: "docs/operating/repair.md",
+        source: "docs/reference/recovery.md",
         checkers: &["healing"],
         trigger: &["full", "fsync-error"],
         members: 3,
@@ -59,7 +59,7 @@ rows! {
     /// The files may be the last copy of acknowledged writes.
     SponsorWithoutQuorum "sponsor-without-quorum" {
         about: "a damaged member puts its files aside although its cluster has no quorum",
-        source: "docs/operating/repair.md",
+        source: "docs/reference/recovery.md",
         checkers: &["healing"],
         trigger: DAMAGES,
         members: 3,
@@ -103,7 +103,7 @@ rows! {
     /// The member heals, but the cluster loses a vote meanwhile.
     SoundLogGivenUp "sound-log-given-up" {
         about: "a member takes a new ID although only its store is damaged",
-        source: "docs/operating/repair.md",
+        source: "docs/reference/recovery.md",
         checkers: &["healing"],
         trigger: DAMAGES,
         members: 3,
@@ -114,7 +114,7 @@ rows! {
     /// It shows while that peer is down.
     OnlyFirstPeerAsked "only-first-peer-asked" {
         about: "a member that cannot boot asks only its first peer",
-        source: "docs/operating/repair.md",
+        source: "docs/reference/recovery.md",
         checkers: &["healing"],
         trigger: DAMAGES,
         knobs: REPAIRS,
