@@ -72,6 +72,10 @@ impl Clock {
         self.drift_permille == 0 && self.offset_us == 0 && self.unshifted_us(now_us) >= self.floor_us
     }
 
+    pub(crate) fn was_altered(&self) -> bool {
+        self.floor_us > 0
+    }
+
     /// Adds `permille` to the speed. A negative value makes the clock slower.
     pub fn drift(&mut self, now_us: u64, permille: i64) {
         self.hold_floor(now_us);

@@ -94,6 +94,19 @@ pub enum Fact<'a> {
         from: u64,
     },
     Repair(RepairFact<'a>),
+    /// A fault has altered some clock. In this fact and the next two, the member is 0.
+    ClockIsAltered,
+    /// What the running members claim for a time.
+    RevisionAt {
+        at_us: u64,
+        revision: i64,
+        is_proven: bool,
+    },
+    /// These members know when this revision was written, and are a majority.
+    Dated {
+        revision: i64,
+        by: &'a [u64],
+    },
     /// The run ends, and the final states follow. The member is 0.
     RestIsOver,
 }

@@ -36,6 +36,8 @@ pub enum Circumstance {
     LearnersAreFull,
     /// A disk has damaged values, which the fleet does not repair. So a leader may be unable to send a snapshot.
     ValuesAreDamaged,
+    /// A member has not announced its release, so it may be an etcd, whose lock calls win with a key that they find.
+    UnknownRelease,
     /// The leader works, or cannot know that it should yield, and is faulty or out of this member's reach.
     LeaderCannotYield,
 }
@@ -55,6 +57,7 @@ const FORGETTING: &[&str] = &[
     "a last copy is destroyed",
     "a salvage hides a loss",
     "a revision has two changes",
+    "a history skips twice",
     "a member has other entries than its leader",
     "a member takes part twice",
     "a known old copy votes",
@@ -90,6 +93,7 @@ const TABLE: &[Limit] = &[
         &[&["a voter is removed and not added", "a member does not rejoin"]],
     ),
     limit("the fleet repairs no values", Circumstance::ValuesAreDamaged, &[IDLE]),
+    limit("a member may be an etcd", Circumstance::UnknownRelease, &[&["key is left in the queue"]]),
     limit("a limit of Raft", Circumstance::LeaderCannotYield, &[SILENT]),
 ];
 

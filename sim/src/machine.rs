@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use lockstep_core::member::boot::RaftConfig;
+use lockstep_core::member::membership::Membership;
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Role;
 use lockstep_core::member::repair::Part;
@@ -84,6 +85,8 @@ pub struct Machine {
     pub(crate) installs: u64,
     /// The role, term and commit index that the timeline recorded last.
     pub(crate) shown: Option<(Role, u64, u64)>,
+    /// The last list of members that it has reported, with its index, until a view is published.
+    pub(crate) unaudited_members: Option<(u64, Arc<Membership>)>,
 }
 
 /// The data that faults may have made wrong or unreadable.
@@ -187,6 +190,7 @@ impl Machine {
             crashes: 0,
             installs: 0,
             shown: None,
+            unaudited_members: None,
         }
     }
 

@@ -16,15 +16,28 @@ const TAIL: usize = 120;
 pub struct Trace {
     text: String,
     lines: u64,
+    is_off: bool,
 }
 
 impl Trace {
+    /// A trace that `is_off` only counts its lines.
+    pub(crate) fn new(is_off: bool) -> Trace {
+        Trace { is_off, ..Trace::default() }
+    }
+
+    /// A part of a line that is costly to make.
+    pub(crate) fn words(&self, make: impl FnOnce() -> String) -> String {
+        if self.is_off { String::new() } else { make() }
+    }
+
     /// Appends a line like `   1.250000 what`, which begins with the time in seconds. Returns the number of the
     /// line, counted from 1.
     pub fn line(&mut self, now_us: u64, what: fmt::Arguments<'_>) -> u64 {
         let _inside = profiler::inside(Part::Trace);
         let (s, us) = (now_us / 1_000_000, now_us % 1_000_000);
-        writeln!(self.text, "{s:>4}.{us:06} {what}").expect("writing to a string cannot fail");
+        if !self.is_off {
+            writeln!(self.text, "{s:>4}.{us:06} {what}").expect("writing to a string cannot fail");
+        }
         self.lines += 1;
         self.lines
     }

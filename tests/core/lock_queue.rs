@@ -219,7 +219,7 @@ fn deletion(written: i64) -> TxnRequest {
     txn
 }
 
-fn describe(goal: &Goal, Effects { request, answer }: Effects) -> String {
+fn describe(goal: &Goal, Effects { request, answer, .. }: Effects) -> String {
     let known = [
         ("enter", Request::Txn(place().enter(goal))),
         ("settle", Request::Txn(place().settle())),

@@ -41,6 +41,7 @@
 //! no rejected appends on a healthy link      appends.rs              etcd 3.7.0 to 3.7.2
 //! every moment of the archive is restorable  archive.rs              gardener/etcd-backup-restore #583
 //! a restore by time is exact, or refused     archive_times.rs        the manual
+//! members know the revision at a time        times.rs                the manual
 //! the archive restores, or its alert is on   archive_health.rs       the manual
 //! no caller starves, and quotas hold         fairness.rs             Golestani 1994; etcd #7381
 //! answers and rows are those of a model      model/                  etcd #18667
@@ -140,6 +141,7 @@ pub(crate) mod rights;
 #[doc(hidden)]
 pub mod stale_reads;
 pub(crate) mod state_machine_safety;
+mod times;
 #[doc(hidden)]
 pub mod users;
 #[doc(hidden)]
@@ -398,6 +400,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(appends::Appends::new(knobs)),
         Box::new(archive::Archive::default()),
         Box::new(archive_times::ArchiveTimes::default()),
+        Box::new(times::Times::new(knobs)),
         Box::new(archive_health::ArchiveHealth::new(knobs)),
         Box::new(fairness::Fairness::new(knobs)),
         Box::new(model::Model::new(knobs)),

@@ -92,13 +92,13 @@ fn has_data(bytes: &[u8]) -> bool {
 }
 
 /// The offsets of a store that may belong to packed values. A page of redb's trees begins with 1 or 2.
-fn places_of_values(contents: &[u8]) -> Vec<u64> {
+pub(crate) fn places_of_values(contents: &[u8]) -> Vec<u64> {
     let may_be_value = |at: &usize| contents[*at] != 0 && !matches!(contents[*at / PAGE * PAGE], 1 | 2);
     (2 * PAGE..contents.len()).filter(may_be_value).map(|at| at as u64).collect()
 }
 
 /// A bit in each copy of the key of one row. Only one of these leaves is in use.
-fn bits_of_leaf(random: &mut Random, contents: &[u8]) -> Option<Vec<(u64, u8)>> {
+pub(crate) fn bits_of_leaf(random: &mut Random, contents: &[u8]) -> Option<Vec<(u64, u8)>> {
     let places = || contents.windows(ROW_KEY_LEN).enumerate().filter(|(at, _)| contents[at / PAGE * PAGE] == 1);
     let keys = Vec::from_iter(places().map(|(_, bytes)| bytes).filter(|it| it[8] == b'_' && it[..4] == [0; 4]));
     let (first, last) = (*keys.iter().min()?, *keys.iter().max()?);

@@ -20,6 +20,7 @@ use lockstep_core::member::jobs::routine::Facts;
 use lockstep_core::member::membership::Membership;
 use lockstep_core::member::tenants::{Pace, Tenant, Tenants};
 use lockstep_core::member::{check, portable};
+use lockstep_core::mvcc::read::Read;
 use lockstep_core::mvcc::{Size, View};
 use lockstep_core::ports::clock::Instant;
 use lockstep_core::tunable::Tunable;
@@ -190,7 +191,9 @@ impl Unread {
         Ok(Unread::Chunked(Outline::of_deferred(deferred, |header| header)?, Box::new(deferred.without_rows().clone())))
     }
 
-    pub(crate) fn read(self, command: Command<'_>, view: &View) -> Result<Response, KvError> {
+    /// A server holds no view for long, so chunks after the first come from `later`, if there is one. The client of an
+    /// answer that a compaction has broken off asks again.
+    pub(crate) fn read(self, command: Command<'_>, view: &View, later: Option<&View>) -> Result<Response, KvError> {
         let (mut outline, kind) = match (self, command) {
             (Unread::Whole, Command::Range(request)) => {
                 let found = range::short(view, request, usize::MAX)?.expect("there is no limit");
@@ -206,7 +209,14 @@ impl Unread {
             (Unread::Chunked(outline, kind), _) => (outline, kind),
         };
         let mut body = Vec::new();
-        while let Some(chunk) = Some(outline.chunk(view)?).filter(|chunk| !chunk.is_empty()) {
+        loop {
+            let renewed = later.filter(|_| !body.is_empty());
+            let view = renewed.unwrap_or(view);
+            let chunk = match outline.chunk(view) {
+                Ok(chunk) if chunk.is_empty() => break,
+                Err(_) if renewed.is_some_and(|view| view.compact_rev() > 0) => return Err(KvError::Overtaken),
+                chunk => chunk?,
+            };
             body.extend_from_slice(&chunk);
             if let Some(rows) = outline.next_rows()
                 && let Some(bytes) = rows.wanted_bytes()

@@ -13,6 +13,7 @@ use super::tally::Tally;
 use super::vary::{Corpus, Variation};
 use super::{CommandError, Console, Outcome, save};
 use crate::report::Verdict;
+use crate::world::Options;
 
 /// So many variations are drawn at once. The next ones can build on their results.
 const ROUND: u64 = 32;
@@ -116,7 +117,10 @@ impl Swarm<'_, '_> {
         let mut in_order = InOrder::new(numbers);
         let work = |number| {
             let run = run_of(number);
-            (play_seed(&run.of(&args.world), run.seed, Keep::default()), run)
+            let world = run.of(&args.world);
+            // Only JSON shows the hash of the trace, and only `--save` compares it.
+            let options = Options { skip_trace: args.format.is_text() && args.save.is_none(), ..world.options() };
+            (play(Source::seed(run.seed, world.draw(run.seed)), options, Keep::default(), world.bare), run)
         };
         each(numbers, jobs(args.jobs), deadline, work, |update| {
             if let Update::Done(number, (row, run)) = update {

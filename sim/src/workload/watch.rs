@@ -2,7 +2,8 @@
 //! at the current revision, or at a past, future or compacted one. Some watchers share a stream with another
 //! watcher, and some have a slow reader. A watcher that has lost its stream is resumed, usually at another member.
 //! In most runs there are also purges: deletions under a slow watcher, a compaction right behind them, and a watch from
-//! the compacted revision.
+//! the compacted revision. A herd is some watchers from the past on one slow stream, which catch up together. Some of
+//! them have the same keys.
 //!
 //! Finds events that are lost, duplicated or out of order, and revisions whose events are split between responses.
 //! Such bugs may show when a stream is slow, breaks, is resumed at a member that lags, or meets a compaction. Also
@@ -18,8 +19,10 @@ use crate::random::Random;
 pub(crate) const KIND: Kind = Kind { name: "watch", make: |_| Box::new(Watching::new()), weight: 5 };
 
 const KEYS: u64 = 3;
-/// Each client has at most this many watchers at a time.
+/// Each client has at most this many watchers at a time, apart from herds.
 const MOST_WATCHERS: usize = 2;
+/// The further watchers of a herd.
+const HERD: u64 = 3;
 const SINGLE: &[&str] = &["seen0", "seen1", "hot0", "cas0", "own1", "old0", "reg0", "~k/a"];
 const PREFIXES: &[&str] =
     &["seen", "seen", "hot", "cas", "old", "own", "held", "lock/", "elect/", "guard/", "~k/", "~k/"];
@@ -43,6 +46,8 @@ struct Watching {
     curious: BTreeMap<u64, u64>,
     /// For each client, a new watcher that it cancels next, perhaps before that is synced.
     regretted: BTreeMap<u64, u64>,
+    /// For each client, the first watcher of its herd, and how many are still to come.
+    herds: BTreeMap<u64, (u64, WatchSpec, u64)>,
 }
 
 impl Watching {
@@ -59,6 +64,7 @@ impl Watching {
             purging: 0,
             curious: BTreeMap::new(),
             regretted: BTreeMap::new(),
+            herds: BTreeMap::new(),
         }
     }
 
@@ -98,6 +104,14 @@ impl Watching {
         WatchOp::Create { watcher: self.made, spec, beside, slow_us }
     }
 
+    fn join_herd(&mut self, client: u64, random: &mut Random) -> Option<WatchOp> {
+        let (first, like, left) = self.herds.remove(&client)?;
+        let WatchOp::Create { watcher, spec, .. } = self.create(client, random) else { return None };
+        let spec = if random.permille(500) { like.clone() } else { WatchSpec { from: like.from, ..spec } };
+        self.herds.extend((left > 1).then_some((client, (first, like, left - 1))));
+        Some(WatchOp::Create { watcher, spec, beside: Some(first), slow_us: 0 })
+    }
+
     fn purge(&mut self, fresh: &mut dyn FnMut() -> String) -> Operation {
         self.purging -= 1;
         match self.purging {
@@ -127,6 +141,9 @@ impl Work for Watching {
         if self.purging > 0 {
             return self.purge(fresh);
         }
+        if let Some(create) = self.join_herd(client, random) {
+            return Operation::Watch(create);
+        }
         if let Some(watcher) = self.regretted.remove(&client) {
             return self.cancel(client, watcher);
         }
@@ -147,6 +164,11 @@ impl Work for Watching {
             {
                 (spec.key, spec.end, spec.from) = ("seen".to_owned(), Some(prefix_end("seen")), 0);
                 (spec.no_put, *slow_us, self.purging) = (random.permille(700), 800_000, random.between(5, 14));
+            } else if let WatchOp::Create { spec, slow_us, beside, .. } = &mut create
+                && random.permille(150)
+            {
+                (spec.from, *slow_us, *beside) = ((self.newest - random.below(80) as i64).max(1), 400_000, None);
+                self.herds.insert(client, (self.made, spec.clone(), HERD));
             }
             self.curious.extend(random.permille(400).then_some((client, self.made)));
             if !mine.is_empty() && self.purging == 0 && random.permille(400) {

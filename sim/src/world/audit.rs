@@ -7,6 +7,7 @@
 //!   Usually it loses only one write in each file. A member must be able to start from that copy, read all its data,
 //!   and finish its compaction.
 //! * **When a snapshot is installed,** the store must have no row that the sender had compacted.
+//! * **After each change of the members,** a start must load what the running member has. Episodes are audited, too.
 //! * **At the end, after at least 10 s of rest,** no snapshot, temporary store or compacted row may be left. A start
 //!   from a copy of the disk must give the same hash, sizes, members, alarms, users, tenants and keys of leases.
 //!
@@ -14,6 +15,7 @@
 //! then not counted, and only its revisions, members, alarms and users are compared with its copy.
 
 use lockstep_core::marks;
+use lockstep_core::member::membership::Membership;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{Error, Read, Revision};
 
@@ -23,7 +25,7 @@ use crate::knobs::LEAST_PHASE_MS;
 use crate::member::SimMember;
 
 /// The place and the story of a failure.
-type Audit = Result<(), (&'static str, String)>;
+pub(super) type Audit = Result<(), (&'static str, String)>;
 
 /// Judges the copy that this member's disk has made in the last event, if there is one.
 pub(super) fn power_cut(site: &Site, id: u64) -> Result<(), Failure> {
@@ -45,6 +47,21 @@ pub(super) fn received_store(site: &Site, id: u64) -> Result<(), Failure> {
     judge(id, "with a received store", view.map_or(Ok(()), |view| is_compacted(&view)))
 }
 
+/// The member has published this view.
+pub(super) fn stored_members(site: &mut Site, id: u64, view: &View) -> Result<(), Failure> {
+    let machine = site.machine(id);
+    let reported = machine.unaudited_members.take_if(|(index, _)| *index <= view.applied_index());
+    let Some((_, running)) = reported.filter(|(index, _)| *index == view.applied_index()) else { return Ok(()) };
+    if machine.may_fail() || machine.member.disk().crashed() || site.knobs.named_checkers_only > 0 {
+        return Ok(());
+    }
+    let compare = |loaded: Membership| match running.is_stored_as(&loaded) {
+        true => Ok(()),
+        false => Err(("a restart changes a member", format!("it has {running:?}, but has stored {loaded:?}"))),
+    };
+    judge(id, "after a change", Membership::load(view).map_err(unreadable).and_then(compare))
+}
+
 /// Must come after all other checks, because it moves the members on unobserved.
 pub(super) fn at_the_end(site: &mut Site) -> Result<(), Failure> {
     for id in site.members() {
@@ -59,7 +76,7 @@ pub(super) fn at_the_end(site: &mut Site) -> Result<(), Failure> {
     Ok(())
 }
 
-fn is_due(site: &Site, id: u64) -> bool {
+pub(super) fn is_due(site: &Site, id: u64) -> bool {
     let is_sound = !site.machines[&id].may_fail() && site.takes_part(id) && site.cluster.belongs(id);
     is_sound && site.knobs.audit_seed > 0 && site.knobs.named_checkers_only == 0
 }
@@ -78,7 +95,7 @@ fn is_at_rest(member: &mut SimMember, may_keep_snapshot: bool) -> Audit {
     Err(("a restart changes a member", format!("it has {one:?}, but after a restart {other:?}")))
 }
 
-fn start(member: &SimMember, disk: MemDisk) -> Result<SimMember, (&'static str, String)> {
+pub(super) fn start(member: &SimMember, disk: MemDisk) -> Result<SimMember, (&'static str, String)> {
     let mut twin = member.twin(disk);
     twin.boot().map_err(|reason| ("a copy of a disk does not start", reason))?;
     Ok(twin)
@@ -95,12 +112,12 @@ fn is_compacted(view: &View) -> Audit {
     if stored == needed { Ok(()) } else { Err(("compacted rows stay", story())) }
 }
 
-fn unreadable(error: Error) -> (&'static str, String) {
+pub(super) fn unreadable(error: Error) -> (&'static str, String) {
     ("a store is unreadable", error.to_string())
 }
 
 /// What an audit reaches sets off no trap, and does not count as coverage.
-fn without_marks(audit: impl FnOnce() -> Audit) -> Audit {
+pub(super) fn without_marks(audit: impl FnOnce() -> Audit) -> Audit {
     let (before, result) = (marks::take(), audit());
     marks::take();
     for (name, hits) in before {
@@ -109,6 +126,6 @@ fn without_marks(audit: impl FnOnce() -> Audit) -> Audit {
     result
 }
 
-fn judge(id: u64, when: &str, audit: Audit) -> Result<(), Failure> {
+pub(super) fn judge(id: u64, when: &str, audit: Audit) -> Result<(), Failure> {
     audit.map_err(|(place, story)| Failure { checker: "process", place, story: format!("member {id} {when}: {story}") })
 }

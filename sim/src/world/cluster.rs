@@ -220,6 +220,7 @@ impl Simulation {
     /// A member reports the membership as of `index`.
     pub(super) fn members_shown(&mut self, id: u64, index: u64, membership: &Arc<Membership>) -> Result<(), Failure> {
         self.site.show(&Seen::Members { member: id, index, membership })?;
+        self.site.machine(id).unaudited_members = Some((index, membership.clone()));
         self.site.wiped.members_shown(index, membership);
         if membership.is_removed(id) {
             let boot = self.site.boot_of(id);

@@ -11,11 +11,12 @@ use lockstep_core::member::apply::{Response, range};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::leaderless::Leadership;
 use lockstep_core::member::membership::generation::Generation;
+use lockstep_core::member::ops::revision_of;
 use lockstep_core::member::queue::{Attempts, Contender, Input, Request, Won, step_in_cluster};
 use lockstep_core::member::watch;
 use lockstep_core::mvcc::View;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
-use lockstep_proto::etcdserverpb::{InternalRaftRequest, WatchCreateRequest, WatchRequest};
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, TxnResponse, WatchCreateRequest, WatchRequest};
 
 use super::clients::Clients;
 use super::events::What;
@@ -40,6 +41,8 @@ pub(super) struct LockCalls {
     requests: u64,
     /// By member, and by the number of the call's operation. They outlast their calls, for the checker.
     attempts: BTreeMap<(u64, u64), Attempts>,
+    /// The number of the call of each txn that enters, by member and request ID. The checker cannot trust `attempts`.
+    entering: BTreeMap<(u64, u64), u64>,
 }
 
 struct LockCall {
@@ -67,6 +70,10 @@ pub(super) enum Step {
     Heard {
         request: u64,
         response: watch::Response,
+    },
+    /// The pause before this request is over.
+    Due {
+        request: u64,
     },
     /// The client of this operation has disconnected.
     Canceled {
@@ -122,6 +129,10 @@ impl LockCalls {
                 }
             }
             Step::Heard { .. } => return Ok(()),
+            Step::Due { request } => {
+                self.open.remove(&request).into_iter().for_each(|call| self.send_for(site, clients, watches, call));
+                return Ok(());
+            }
             Step::Canceled { number } => match self.open.iter().find(|(_, call)| call.number == number) {
                 Some((request, _)) => (*request, Input::Canceled),
                 None => return Ok(()),
@@ -140,6 +151,11 @@ impl LockCalls {
         if let Some(answer) = effects.answer {
             self.lock_answered(site, clients, &call, answer)?;
         }
+        if let txn @ Some(_) = effects.fallback {
+            let (deletion, expires) = (InternalRaftRequest { txn, ..Default::default() }, site.expires_at(member));
+            site.machine(member).member.propose_as_member(deletion, expires);
+            site.wake(member);
+        }
         if effects.request.is_none() && !is_done {
             self.open.insert(request, call);
             return Ok(());
@@ -147,8 +163,14 @@ impl LockCalls {
         if let Request::Watch { .. } = call.request {
             watches.at_member(site, member, |at| at.close_watch(request));
         }
-        if let Some(request) = effects.request {
-            self.send_for(site, clients, watches, LockCall { request, id: None, ..call });
+        let Some(call) = effects.request.map(|request| LockCall { request, id: None, ..call }) else { return Ok(()) };
+        if effects.pause_ms == 0 {
+            self.send_for(site, clients, watches, call);
+        } else {
+            self.requests += 1;
+            let request = FIRST_REQUEST + self.requests;
+            self.open.insert(request, call);
+            at_lock_call(site, member, effects.pause_ms * 1_000, Step::Due { request });
         }
         Ok(())
     }
@@ -170,6 +192,7 @@ impl LockCalls {
                 }
                 if let Some(id) = call.id.filter(|_| call.contender.is_entering()) {
                     self.attempts.entry((member, call.number)).or_default().proposed(id);
+                    self.entering.insert((member, id), call.number);
                 }
             }
             Request::Range(_) => call.id = at.read(expires),
@@ -189,9 +212,10 @@ impl LockCalls {
 
     /// A member has answered a proposal, which may be that of a call.
     pub(super) fn lock_reply(&mut self, site: &mut Site, member: u64, id: u64, result: &Result<Response, EtcdError>) {
-        for (&(_, number), attempts) in self.attempts.range_mut((member, 0)..=(member, u64::MAX)) {
-            if let Some(revision) = attempts.answered(id, result) {
-                site.tell(member, Fact::CallCreates { number, revision });
+        if let Some(&number) = self.entering.get(&(member, id)) {
+            self.attempts.entry((member, number)).or_default().answered(id, result);
+            if let Ok(Response::Txn(TxnResponse { succeeded: true, header, .. })) = result {
+                site.tell(member, Fact::CallCreates { number, revision: revision_of(header) });
             }
         }
         let Some((request, _)) = self.find(member, id) else { return };
@@ -226,6 +250,7 @@ impl LockCalls {
     /// The process of this member has ended, and its calls with it.
     pub(super) fn drop_lock_calls(&mut self, site: &mut Site, clients: &mut Clients, member: u64) {
         self.attempts.retain(|(at, _), _| *at != member);
+        self.entering.retain(|(at, _), _| *at != member);
         let ended: Vec<_> = self.open.extract_if(.., |_, call| call.member == member).collect();
         for (_, call) in ended {
             let told = self.lock_answered(site, clients, &call, Err("connection lost".to_owned()));

@@ -5,7 +5,7 @@
 //! ([`Event`]) to the checkers, sends them to other members, or returns them to clients.
 
 use bytes::Bytes;
-use lockstep_core::member::raft::{Input, Role, Yielded};
+use lockstep_core::member::raft::{Input, Reason, Role, Yielded};
 use lockstep_core::member::relay::{Effect, Envelope};
 use lockstep_core::mvcc::read::{Read, Revision};
 use lockstep_core::mvcc::{Row, View};
@@ -62,6 +62,7 @@ impl Simulation {
                 let period_us = machine.clock.tick_us(self.site.knobs.heartbeat_ms * 1_000);
                 let effects = machine.member.tick_relay();
                 self.site.after(period_us, id, boot, What::Tick);
+                self.times.tick(&self.site, id);
                 relays::audit(&mut self.site, id, !effects.is_empty())?;
                 effects.into_iter().for_each(|effect| drop(self.carry_out(id, effect)));
                 Vec::new()
@@ -321,7 +322,8 @@ impl Simulation {
                 Event::Send(message) => transport::send(&mut self.site, message),
                 Event::Persist(persist) => {
                     self.site.show(&Seen::Persist { member: id, persist: &persist })?;
-                    self.site.trace.line(now_us, format_args!("{id:x} Persist {}", notation::persist(&persist)));
+                    let persist = self.site.trace.words(|| notation::persist(&persist));
+                    self.site.trace.line(now_us, format_args!("{id:x} Persist {persist}"));
                 }
                 Event::Synced(number) => {
                     self.site.show(&Seen::Synced { member: id, number })?;
@@ -330,7 +332,8 @@ impl Simulation {
                 Event::Committed(entries) => {
                     self.site.cluster.committed(&entries);
                     self.site.show(&Seen::Committed { member: id, entries: &entries })?;
-                    self.site.trace.line(now_us, format_args!("{id:x} Commit [{}]", notation::entries(&entries)));
+                    let entries = self.site.trace.words(|| notation::entries(&entries));
+                    self.site.trace.line(now_us, format_args!("{id:x} Commit [{entries}]"));
                 }
                 Event::Fetch(fetch) => {
                     self.site.trace.line(now_us, format_args!("{id:x} Fetch [{}, {})", fetch.low, fetch.high));
@@ -349,6 +352,8 @@ impl Simulation {
                 }
                 Event::Published(view) => {
                     self.made(&view)?;
+                    self.times.publish(&self.site, id, &view);
+                    audit::stored_members(&mut self.site, id, &view)?;
                     self.archives.archive_published(&mut self.site, id, &view);
                     self.site.show(&Seen::Published { member: id, view: &view })?;
                 }
@@ -396,7 +401,13 @@ impl Simulation {
                     self.site.machine(id).stored = index;
                     self.site.trace.line(now_us, format_args!("{id:x} StoreDurable:{index}"));
                 }
-                Event::Yielded(Yielded { to, reason }) => self.site.say(&format!("{id:x} yields to {to:x}: {reason}")),
+                Event::Yielded(Yielded { to, reason }) => {
+                    self.site.say(&format!("{id:x} yields to {to:x}: {reason}"));
+                    if reason == Reason::Priority {
+                        let done_us = now_us.min(self.site.end_us) + self.site.knobs.election_ms * 1_000;
+                        self.site.last_us = self.site.last_us.max(done_us);
+                    }
+                }
                 Event::Died(reason) => {
                     let machine = self.site.machine(id);
                     let cause = machine.member.cause.filter(|_| machine.may_fail());

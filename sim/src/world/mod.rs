@@ -47,11 +47,13 @@ mod relays;
 mod repair;
 mod replicas;
 mod restored;
+mod salvage;
 mod schedule;
 mod site;
 mod stalls;
 mod swarm;
 mod target;
+mod times;
 mod transport;
 mod traps;
 mod v2;
@@ -79,6 +81,7 @@ use self::repair::Repairs;
 use self::schedule::FaultSchedule;
 use self::site::{Counted, Failure, Phase, Site};
 use self::stalls::Stalls;
+use self::times::Times;
 use self::traps::Traps;
 use self::v2::V2Watches;
 use self::watches::Watches;
@@ -112,6 +115,8 @@ pub enum Script {
 pub struct Options {
     /// The report contains the whole trace.
     pub keep_trace: bool,
+    /// No trace is made, which is faster. Its hash then identifies nothing.
+    pub skip_trace: bool,
     /// The report contains the timeline, from which a picture of the run is drawn.
     pub keep_timeline: bool,
     /// Kinds of fault that are never drawn at random.
@@ -158,6 +163,8 @@ pub(crate) struct Simulation {
     jobs: Jobs,
     archives: Archives,
     repairs: Repairs,
+    times: Times,
+    backup: salvage::Backup,
     fleet: Option<Fleet>,
     /// The newest revision that was shown to the checkers.
     made: i64,
@@ -223,9 +230,11 @@ impl Simulation {
         let guards = Guards::new(
             knobs.publish + knobs.strict_reconfig + knobs.auto_rejoin > 0 || lines.iter().any(needs_guards),
         );
+        let end_us = (knobs.safety_ms + knobs.core_ms + knobs.rest_ms) * 1_000;
         let site = Site {
             now_us: 0,
-            end_us: (knobs.safety_ms + knobs.core_ms + knobs.rest_ms) * 1_000,
+            end_us,
+            last_us: end_us,
             phase: Phase::Safety,
             sequence: 0,
             events: BTreeMap::new(),
@@ -241,7 +250,7 @@ impl Simulation {
             limits: Met::default(),
             counted: Counted::default(),
             director: Director::new(&knobs, options.keep_timeline),
-            trace: Trace::default(),
+            trace: Trace::new(options.skip_trace),
             timeline: options.keep_timeline.then(|| Timeline { members: knobs.members, ..Timeline::default() }),
             out: BTreeMap::new(),
             arrows: BTreeMap::new(),
@@ -265,6 +274,8 @@ impl Simulation {
             jobs: Jobs::default(),
             archives: Archives::default(),
             repairs: Repairs::default(),
+            times: Times::default(),
+            backup: salvage::Backup::default(),
             fleet: scenario::has_operator(&site.knobs, &lines).then(|| Fleet::new(&site)),
             made: 1,
             schedule: FaultSchedule::new(seed),
@@ -292,7 +303,7 @@ impl Simulation {
             .events
             .first_key_value()
             .map(|((time_us, ..), _)| *time_us)
-            .filter(|time_us| *time_us <= self.site.end_us)
+            .filter(|time_us| *time_us <= self.site.last_us)
     }
 
     /// Executes the next event. A panic of the product counts as a failure like any other.
@@ -310,6 +321,7 @@ impl Simulation {
                 world.happened(id, vec![event])?;
             }
             audit::power_cut(&world.site, member)?;
+            world.backup.take(&world.site, member);
             health::show_health(&mut world.site)
         });
         self.traps.collect(&mut self.site, member);
@@ -319,7 +331,7 @@ impl Simulation {
     /// Checks the final state, and returns the report with the figures.
     pub(crate) fn into_run(mut self) -> Run {
         if !self.site.has_failed() {
-            self.site.now_us = self.site.end_us;
+            self.site.now_us = self.site.last_us;
             self.guarded(Simulation::check_the_end);
         }
         self.traps.collect(&mut self.site, 0);
@@ -481,6 +493,7 @@ impl Simulation {
         if let Some(fleet) = &mut self.fleet {
             return fleet.check_the_end(&mut self.site);
         }
+        self.times.ask(&mut self.site);
         self.site.show(&Seen::Within { member: 0, fact: &Fact::RestIsOver })?;
         let members = self.site.members();
         let end = self.site.machines.values().filter(|m| members.contains(&m.member.id()));
@@ -496,7 +509,8 @@ impl Simulation {
         self.clients.open_to_the_end(&mut self.site)?;
         self.archives.show_bucket(&mut self.site)?;
         self.site.show(&Seen::Over)?;
-        audit::at_the_end(&mut self.site)
+        audit::at_the_end(&mut self.site)?;
+        salvage::audit(&self.site, &self.backup)
     }
 
     fn complete(&self, mut timeline: Timeline, verdict: &Verdict) -> Timeline {

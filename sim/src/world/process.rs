@@ -90,7 +90,7 @@ impl Simulation {
                 machine.due = Default::default();
                 machine.installing = false;
                 machine.paused_until_us = 0;
-                machine.shown = None;
+                (machine.shown, machine.unaudited_members) = (None, None);
                 let boot = machine.boot;
                 let line = self.site.trace.line(now_us, format_args!("{id:x} starts, life {boot}"));
                 drawing::draw_life(&mut self.site, id, line);
@@ -112,6 +112,7 @@ impl Simulation {
                 self.site.tell_facts(id);
                 self.site.show(&Seen::Booted { member: id, first, log: &log, hard_state, view: &view })?;
                 v2::show_v2_tree(&mut self.site, id)?;
+                self.times.boot(&self.site, id);
                 self.jobs.start_jobs(&mut self.site, id);
                 self.archives.start_archiver(&mut self.site, id);
                 self.start_chores(id);

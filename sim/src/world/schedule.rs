@@ -262,6 +262,7 @@ impl Simulation {
 
     pub(super) fn core_begins(&mut self) -> Result<(), Failure> {
         self.site.say("the safety phase is over");
+        self.times.ask(&mut self.site);
         self.all_over()?;
         operator::lift_quotas(&mut self.site);
         self.site.phase = Phase::Core;

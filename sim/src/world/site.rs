@@ -36,6 +36,8 @@ pub(super) struct Site {
     pub knobs: Knobs,
     pub now_us: u64,
     pub end_us: u64,
+    /// The end, unless a preferred member claims the leadership just before it. That transfer is awaited.
+    pub last_us: u64,
     pub phase: Phase,
     pub sequence: u64,
     pub events: BTreeMap<(u64, Class, u64), Happening>,

@@ -68,7 +68,7 @@ pub(super) fn send_hop(site: &mut Site, message: &Message) -> Sending {
     site.counted.messages += 1;
     let fate = site.network.fate(&mut site.choices, &site.knobs, message);
     let number = site.network.number(link);
-    let text = notation::message(message);
+    let text = site.trace.words(|| notation::message(message));
     if !is_envelope {
         let usual = Arrival { after_us: site.knobs.delay_us, outlives: false };
         let in_time = matches!(&fate, Fate::Arrives(arrivals) if *arrivals == [usual]);

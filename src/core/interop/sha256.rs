@@ -34,7 +34,7 @@ impl Sha256 {
         sha2::Digest::update(&mut self.0, bytes);
     }
 
-    pub fn finish(self) -> [u8; 32] {
+    pub(crate) fn finish(self) -> [u8; 32] {
         sha2::Digest::finalize(self.0).into()
     }
 }

@@ -1,7 +1,8 @@
 //! What can make a member's times of revisions wrong, and what the times of several members prove.
 //!
 //! A member dates an entry when it applies the entry. That is too late if the member replays its log, was cut off, or
-//! was paused. And the date is on another scale than later ones if the wall clock has jumped since.
+//! was paused, or if its leader has failed before it reported the commit. And the date is on another scale than later
+//! ones if the wall clock has jumped since.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -30,7 +31,7 @@ pub enum Proof {
     None,
     /// A member that was following a leader then remembers it.
     Estimate,
-    /// A majority of the voters remembers it, one of which has had each write in time.
+    /// All voters remember it, or a majority that had applied its logs. Each committed entry was in one of these logs.
     Majority,
 }
 
@@ -41,6 +42,8 @@ pub struct Claim {
     pub id: u64,
     pub value: i64,
     pub was_current: bool,
+    /// Entries were waiting in its log, which another member may have committed and acknowledged.
+    pub had_backlog: bool,
 }
 
 /// What one member knows about a time.
@@ -50,6 +53,7 @@ pub struct AtTime {
     pub revision: Option<i64>,
     pub steady: Option<i64>,
     pub was_current: bool,
+    pub had_backlog: bool,
 }
 
 /// Times are those of the monotonic clock, unless their name says otherwise.
@@ -57,12 +61,19 @@ pub struct Doubts {
     /// The last entry that the log had at the start.
     replayed_index: u64,
     eras: VecDeque<Era>,
-    /// When this member may have lacked committed entries. The first lapse is its start.
-    lapses: VecDeque<Range<i64>>,
-    /// When this member last had a leader and had applied `awaited_index`. `None` during a lapse.
-    current_ms: Option<i64>,
-    awaited_index: u64,
+    /// When this member may have lacked committed entries.
+    lapses: Delays,
+    /// When entries of its own log may have been waiting for their commit, or for apply.
+    backlogs: Delays,
     dated_index: u64,
+}
+
+/// The times at which a member took too long to apply entries. The first one is its start.
+struct Delays {
+    spans: VecDeque<Range<i64>>,
+    /// When the member was last found to have applied `awaited_index`. `None` during a delay.
+    prompt_ms: Option<i64>,
+    awaited_index: u64,
 }
 
 /// A time without a jump of the wall clock.
@@ -77,9 +88,8 @@ impl Doubts {
         Doubts {
             replayed_index: 0,
             eras: [Era { after_index: 0, began_unix_ms: reading.began_unix_ms() }].into(),
-            lapses: std::iter::once(i64::MIN..i64::MAX).collect(),
-            current_ms: None,
-            awaited_index: 0,
+            lapses: Delays::new(),
+            backlogs: Delays::new(),
             dated_index: 0,
         }
     }
@@ -108,8 +118,7 @@ impl Doubts {
 
     /// Whether this member followed a leader at this time, and applied entries as they came.
     pub fn was_current(&self, steady_unix_ms: i64) -> bool {
-        let at_ms = steady_unix_ms.saturating_sub(self.began_unix_ms());
-        !self.lapses.iter().any(|lapse| lapse.contains(&at_ms))
+        !self.lapses.contain(steady_unix_ms.saturating_sub(self.began_unix_ms()))
     }
 
     /// The moments from the end of the replay on.
@@ -124,6 +133,7 @@ impl Doubts {
             revision: moments.iter().rfind(|moment| moment.unix_ms as i64 <= unix_ms).map(|moment| moment.revision),
             steady: moments[..earlier].last().map(|moment| moment.revision),
             was_current: self.was_current(unix_ms),
+            had_backlog: self.backlogs.contain(unix_ms.saturating_sub(self.began_unix_ms())),
         }
     }
 
@@ -148,24 +158,50 @@ impl Doubts {
     /// `unnoticed_ms` is how long a member can be cut off before it forgets its leader.
     pub fn tick(&mut self, now: Instant, status: Status, interval_ms: u64, unnoticed_ms: u64) {
         let (now_ms, limit_ms) = (now.0 as i64, interval_ms as i64 + TOLERANCE_MS);
-        if let Some(last_ms) = self.current_ms.take_if(|last_ms| status.leader == 0 || now_ms - *last_ms > limit_ms) {
-            let unnoticed_ms = if status.leader == 0 { unnoticed_ms as i64 } else { 0 };
-            self.lapses.push_back(last_ms - unnoticed_ms..i64::MAX);
-            self.lapses.drain(..self.lapses.len().saturating_sub(MOST_RECORDS));
-            self.lapses[0].start = i64::MIN;
+        if status.leader == 0 {
+            self.lapses.begin(unnoticed_ms as i64);
+        } else {
+            self.lapses.watch(now_ms, limit_ms, (status.applied, status.commit), RECOVERY_MS);
         }
-        if status.leader == 0 || status.applied < self.awaited_index {
-            return;
-        }
-        self.awaited_index = status.commit;
-        if self.current_ms.replace(now_ms).is_none() {
-            let last = self.lapses.len() - 1;
-            self.lapses[last].end = now_ms + RECOVERY_MS;
-        }
+        // A new leader may have removed entries.
+        self.backlogs.awaited_index = self.backlogs.awaited_index.min(status.last_index);
+        self.backlogs.watch(now_ms, limit_ms, (status.applied, status.last_index), 0);
     }
 
     fn began_unix_ms(&self) -> i64 {
         self.eras.back().expect("the newest era stays").began_unix_ms
+    }
+}
+
+impl Delays {
+    fn new() -> Delays {
+        Delays { spans: std::iter::once(i64::MIN..i64::MAX).collect(), prompt_ms: None, awaited_index: 0 }
+    }
+
+    fn contain(&self, at_ms: i64) -> bool {
+        self.spans.iter().any(|span| span.contains(&at_ms))
+    }
+
+    /// Begins a delay, unless one lasts. It begins `earlier_ms` before the member was last prompt.
+    fn begin(&mut self, earlier_ms: i64) {
+        let Some(prompt_ms) = self.prompt_ms.take() else { return };
+        self.spans.push_back(prompt_ms - earlier_ms..i64::MAX);
+        self.spans.drain(..self.spans.len().saturating_sub(MOST_RECORDS));
+        self.spans[0].start = i64::MIN;
+    }
+
+    /// The entries up to `due` are to be applied within `limit_ms`. A delay ends `recovery_ms` after that has happened.
+    fn watch(&mut self, now_ms: i64, limit_ms: i64, (applied, due): (u64, u64), recovery_ms: i64) {
+        if self.prompt_ms.is_some_and(|prompt_ms| now_ms - prompt_ms > limit_ms) {
+            self.begin(0);
+        }
+        if applied < self.awaited_index {
+            return;
+        }
+        self.awaited_index = due;
+        if self.prompt_ms.replace(now_ms).is_none() {
+            self.spans.back_mut().expect("the delay has begun").end = now_ms + recovery_ms;
+        }
     }
 }
 
@@ -177,9 +213,12 @@ impl Reading {
 
 impl Proof {
     pub fn of(claims: &[Claim], voters: &BTreeSet<u64>) -> Proof {
-        let has_claim = |id: &&u64| claims.iter().any(|claim| claim.id == **id || (claim.id, voters.len()) == (0, 1));
-        match voters.iter().filter(has_claim).count() {
-            count if 2 * count > voters.len() => Proof::Majority,
+        let is_of = |claim: &Claim, id: u64| claim.id == id || (claim.id, voters.len()) == (0, 1);
+        let count = |counts: fn(&Claim) -> bool| {
+            voters.iter().filter(|id| claims.iter().any(|claim| is_of(claim, **id) && counts(claim))).count()
+        };
+        match count(|claim| !claim.had_backlog || mutation!(BacklogVouches)) {
+            prompt if 2 * prompt > voters.len() || count(|_| true) == voters.len().max(1) => Proof::Majority,
             _ if claims.iter().any(|claim| claim.was_current) => Proof::Estimate,
             _ => Proof::None,
         }

@@ -54,12 +54,6 @@ impl Moments {
         self.thinned_ms.saturating_sub(unix_ms) / PRECISION
     }
 
-    /// When this revision was written. `None` if that was before the first moment, or has not happened yet.
-    pub fn time_of(&self, revision: i64) -> Option<u64> {
-        let at = self.all.partition_point(|moment| moment.revision < revision);
-        self.all.get(at).filter(|_| at > 0).map(|moment| moment.unix_ms)
-    }
-
     /// Keeps the first moment, and the last one of each burst.
     fn thin(&mut self, now_ms: u64) {
         let mut precision = PRECISION;

@@ -49,6 +49,9 @@ pub const NOT_LEADER: &str = "election: not leader";
 const PASSING: [EtcdError; 4] =
     [EtcdError::Timeout, EtcdError::TooManyRequests, EtcdError::NoSpace, EtcdError::Unhealthy];
 
+/// Between two attempts to leave a queue, or to learn whether an attempt to enter it has succeeded.
+const LEAVE_PAUSE_MS: u64 = 1_000;
+
 /// A contender's key in a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
@@ -84,6 +87,8 @@ pub struct Contender {
     written: Option<i64>,
     /// The header of the response that created or found the key.
     header: Option<ResponseHeader>,
+    /// Whether [`Effects::fallback`] was used.
+    has_fallen_back: bool,
 }
 
 /// What has become of the txns with which one call has tried to enter, whether or not they have timed out.
@@ -127,6 +132,11 @@ pub enum Input {
 #[derive(Debug, Default, PartialEq)]
 pub struct Effects {
     pub request: Option<Request>,
+    /// The time to wait before the request is made.
+    pub pause_ms: u64,
+    /// The member proposes this txn in its own name, and awaits no answer. A key that stays would hold the lock, also
+    /// if its caller has lost the right to delete it, or its tenant is at a limit.
+    pub fallback: Option<TxnRequest>,
     /// The answer for the client, or the message of its error.
     pub answer: Option<Result<Won, String>>,
 }
@@ -279,6 +289,7 @@ impl Contender {
             revision: 0,
             written: None,
             header: None,
+            has_fallen_back: false,
         };
         (contender, request)
     }
@@ -301,6 +312,11 @@ impl Contender {
         match (&self.state, input) {
             (State::Done, _) => Effects::default(),
             (_, Input::Canceled) => self.canceled(),
+            (State::Settling | State::Leaving { .. }, Input::Failed { message, has_leader }) => {
+                let falls_back = self.state != State::Settling && !std::mem::replace(&mut self.has_fallen_back, true);
+                let fallback = falls_back.then(|| self.deletion());
+                Effects { pause_ms: LEAVE_PAUSE_MS, fallback, ..self.failed(message, has_leader) }
+            }
             (_, Input::Failed { message, has_leader }) => self.failed(message, has_leader),
             (State::Entering, Input::Txn(response)) => self.entered(&response),
             (State::Claiming { .. }, Input::Txn(response)) if response.succeeded => self.claimed(&response),
@@ -460,6 +476,10 @@ impl Contender {
 
     /// Leaves the queue. If a client waits for `error`, it waits for one attempt, and further ones may follow.
     fn leave(&mut self, error: Option<String>) -> Effects {
+        self.request(State::Leaving { error }, Request::Txn(self.deletion()))
+    }
+
+    fn deletion(&self) -> TxnRequest {
         let mut txn = leave(self.place.key.clone(), self.revision);
         if self.may_be_repeated && !mutation!(CanceledCallTakesKey) {
             txn.compare.extend(self.written.map(|written| modified_at(&self.place.key, written)));
@@ -467,7 +487,7 @@ impl Contender {
                 txn = self.place.unless_oldest(self.revision, txn);
             }
         }
-        self.request(State::Leaving { error }, Request::Txn(txn))
+        txn
     }
 
     /// The key is gone.
@@ -482,12 +502,12 @@ impl Contender {
 
     fn request(&mut self, state: State, request: Request) -> Effects {
         self.state = state;
-        Effects { request: Some(request), answer: None }
+        Effects { request: Some(request), ..Effects::default() }
     }
 
     fn end(&mut self, answer: Option<Result<Won, String>>) -> Effects {
         self.state = State::Done;
-        Effects { request: None, answer: answer.filter(|_| !self.is_canceled) }
+        Effects { answer: answer.filter(|_| !self.is_canceled), ..Effects::default() }
     }
 }
 
@@ -501,11 +521,6 @@ pub fn begin_with_own_lease(place: Place, goal: Goal) -> (Contender, Request) {
 pub fn step_in_cluster(contender: &mut Contender, do_all_claim: bool, input: Input) -> Effects {
     contender.do_all_claim = do_all_claim;
     contender.step(input)
-}
-
-/// Whether the request in progress deletes the key, or prepares that.
-pub fn is_leaving(contender: &Contender) -> bool {
-    matches!(contender.state, State::Settling | State::Leaving { .. })
 }
 
 /// The prefix of all keys in the queue of a name.

@@ -145,4 +145,15 @@ rows! {
         knobs: [("archive_ms", 500), ("archive_retention_ms", 0), ("fault_every_ms", 4_000)],
         faults: ["crash-all"],
     }
+
+    /// A leader acknowledges a write, and fails. The others have the entry, but apply it only after an election.
+    BacklogVouches "backlog-vouches" {
+        about: "members vouch for the revision at a time although entries were waiting in their logs",
+        source: "Lockstep 0.6.0",
+        checkers: &["times"],
+        trigger: &["crash", "kill", "crash-all", "isolate"],
+        members: 3,
+        knobs: [("early_election", 0), ("fault_every_ms", 2_000), ("delay_us", 5_000)],
+        faults: ["crash"],
+    }
 }

@@ -26,7 +26,7 @@ use super::file::reason;
 /// The name of the member's directory inside the data directory, as in etcd.
 pub const MEMBER: &str = "member";
 /// The path of the store, relative to the root of [`Unfinished::disk`].
-pub const STORE: &str = "snap/db";
+pub const STORE: &str = lockstep_core::member::salvage::STORE;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::queue::{self, Attempts, Contender, Goal, Input, Place, Won};
@@ -33,8 +33,6 @@ use crate::telemetry::traces::calls;
 
 /// TTL of the lease that is granted if the request has no lease.
 const LEASE_TTL_S: i64 = 60;
-/// Between two attempts to leave a queue, or to learn whether an attempt to enter it has succeeded.
-const LEAVE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The services that `Lock` and `Election` call.
 #[derive(Clone)]
@@ -175,21 +173,6 @@ impl Session {
         }
     }
 
-    /// A key that stays would hold the lock. So if the caller has lost its right, its tenant is at a limit, or this
-    /// member could not await the result, the member sends the deletion in its own name.
-    async fn leave(self, txn: pb::TxnRequest, is_repeated: bool) -> Input {
-        let node = &self.queues.node;
-        if is_repeated {
-            tokio::time::sleep(LEAVE_PAUSE).await;
-        }
-        self.txn(txn.clone()).await.map(Input::Txn).unwrap_or_else(|why| {
-            if !is_repeated {
-                node.propose_and_forget(pb::InternalRaftRequest { txn: Some(txn), ..Default::default() });
-            }
-            failure(node, why.message())
-        })
-    }
-
     fn enter(&self, request: queue::Request, attempts: &Arc<Mutex<Attempts>>) -> BoxStream<'static, Input> {
         let (mut responses, attempts) = (self.send(request), attempts.clone());
         stream::poll_fn(move |context| ATTEMPTS.sync_scope(attempts.clone(), || responses.poll_next_unpin(context)))
@@ -222,13 +205,16 @@ impl Call {
     }
 
     fn step(&mut self, input: Input) -> Option<Result<Won, String>> {
-        let is_repeated = queue::is_leaving(&self.contender) && matches!(input, Input::Failed { .. });
         self.contender.learn(&self.attempts.lock());
         let do_all_claim = Generation::ClaimedKeys.is_known_to_all(&self.session.queues.node.membership());
         let effects = queue::step_in_cluster(&mut self.contender, do_all_claim, input);
+        if let txn @ Some(_) = effects.fallback {
+            self.session.queues.node.propose_and_forget(pb::InternalRaftRequest { txn, ..Default::default() });
+        }
         match effects.request {
-            Some(queue::Request::Txn(txn)) if queue::is_leaving(&self.contender) => {
-                self.responses = once(self.session.clone().leave(txn, is_repeated));
+            Some(request) if effects.pause_ms > 0 => {
+                let (pause, responses) = (Duration::from_millis(effects.pause_ms), self.session.send(request));
+                self.responses = stream::once(tokio::time::sleep(pause).map(|()| responses)).flatten().boxed();
             }
             Some(request @ queue::Request::Watch { .. }) => {
                 let mut dismissal = self.dismissal.clone();

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use crate::jobs::versions;
 use crate::node::Node;
 use crate::node::threads::{Fatal, RealClock};
-use crate::peer::{self, ClusterError, RemoteMember};
+use crate::peer::{self, ClusterError};
 
 const ASK_TIMEOUT: Duration = Duration::from_millis(ASK_TIMEOUT_MS);
 
@@ -182,7 +182,7 @@ impl GuardDriver {
         for url in &membership.member(node.cluster.via(peer.id)?)?.peer_urls {
             match peer::members_through(&node.dialer, (local, self.claim(peer.id)), (url, peer.id), ASK_TIMEOUT).await {
                 Some(members) if members.is_empty() => return Some(Answer::NoMembers),
-                Some(members) => return Some(listing(cluster_id, members)),
+                Some(members) => return Some(Answer::Cluster { cluster_id, members }),
                 None => {}
             }
         }
@@ -225,19 +225,8 @@ pub(crate) async fn ask_peers(
 
 async fn members_of(dialer: &Dialer, member: &Member) -> Answer {
     match peer::get_cluster_from_peers(dialer, &member.peer_urls, ASK_TIMEOUT).await {
-        Ok(remote) => listing(remote.cluster_id, remote.members),
+        Ok(remote) => Answer::Cluster { cluster_id: remote.cluster_id, members: remote.members },
         Err(ClusterError::NoMembers { .. }) => Answer::NoMembers,
         Err(ClusterError::NoAnswer { .. }) => Answer::Silent,
     }
-}
-
-fn listing(cluster_id: u64, members: Vec<RemoteMember>) -> Answer {
-    let convert = |RemoteMember { id, peer_urls, name, client_urls, is_learner }| Member {
-        id,
-        peer_urls,
-        is_learner,
-        name,
-        client_urls,
-    };
-    Answer::Cluster { cluster_id, members: members.into_iter().map(convert).collect() }
 }

@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
 
+use lockstep_core::member::membership::Member;
 use lockstep_host::net::initial_cluster::{self, Bootstrap};
 use lockstep_host::net::url::Url;
 
 use super::flags::Note;
 use super::{Config, DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME};
-use crate::peer::{RemoteCluster, RemoteMember};
+use crate::peer::RemoteCluster;
 
 /// Fills in defaults like etcd's `UpdateDefaultClusterFromName`. If `--name` is set and `--initial-cluster` is not,
 /// the initial cluster consists of this member under that name. If the member listens on `0.0.0.0`, advertised URLs
@@ -84,7 +85,7 @@ pub fn join(config: &Config, existing: &RemoteCluster) -> Result<u64, String> {
 }
 
 /// The name under which `--initial-cluster` has the peer URLs of this member.
-fn find<'a>(members: &'a BTreeMap<String, Vec<Url>>, member: &RemoteMember) -> Result<&'a String, String> {
+fn find<'a>(members: &'a BTreeMap<String, Vec<Url>>, member: &Member) -> Result<&'a String, String> {
     let mut urls = member.peer_urls.iter().map(|url| Url::parse(url)).collect::<Result<Vec<Url>, String>>()?;
     urls.sort();
     let mut last = String::new();
@@ -100,8 +101,8 @@ fn find<'a>(members: &'a BTreeMap<String, Vec<Url>>, member: &RemoteMember) -> R
 
 /// The cluster as etcd prints it in the error of `join`.
 fn cluster_text(cluster: &RemoteCluster) -> String {
-    let member = |m: &RemoteMember| {
-        let RemoteMember { id, peer_urls, name, client_urls, is_learner } = m;
+    let member = |m: &Member| {
+        let Member { id, peer_urls, name, client_urls, is_learner } = m;
         format!(
             "&{{ID:{id:x} RaftAttributes:{{PeerURLs:[{}] IsLearner:{is_learner}}} Attributes:{{Name:{name} \
              ClientURLs:[{}]}}}}",

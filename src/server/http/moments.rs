@@ -4,7 +4,8 @@
 //! Unix milliseconds at which they were written. What this process does not know is `null`.
 //!
 //! Further fields let a client judge the answer. `steady` is the same answer, had the wall clock always been set as it
-//! is `now`; it differs only if the clock has `jumped`. `current` says whether this member was following a leader then.
+//! is `now`; it differs only if the clock has `jumped`. `current` says whether this member was following a leader then,
+//! and `backlog` whether entries were waiting in its log.
 
 use std::sync::Arc;
 
@@ -42,6 +43,7 @@ fn answer(node: &Node, query: &str) -> Option<Value> {
                 "revision": at.revision,
                 "steady": at.steady,
                 "current": at.was_current,
+                "backlog": at.had_backlog,
                 "blur_ms": all.blur_ms(unix_ms as u64),
                 "now": now,
                 "jumped": doubts.has_jumped(),

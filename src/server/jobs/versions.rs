@@ -14,7 +14,7 @@ use tracing::{info, warn};
 use crate::auth::caller::Caller;
 use crate::node::Node;
 use crate::node::releases::generation_to_announce;
-use crate::peer::{self, Peers};
+use crate::peer::Peers;
 
 const INCOMPATIBLE: &str = "incompatible with current running cluster";
 pub(super) const VERSION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -176,7 +176,7 @@ pub(crate) fn check_release(id: u64, peer_urls: &[String], release: &str) -> Res
 /// Checks that this member can join the cluster of `members`. If none has reported the cluster version, returns why.
 /// None may report a cluster version later than this member supports, and none may run a release older than
 /// [`Version::OLDEST_PEER`].
-pub(crate) async fn check_versions(peers: Peers<'_>, members: &[peer::RemoteMember]) -> Result<Option<String>, String> {
+pub(crate) async fn check_versions(peers: Peers<'_>, members: &[Member]) -> Result<Option<String>, String> {
     let (mut fits, mut has_answer, mut silence) = (false, false, String::new());
     let asking = members.iter().map(|member| peers.version(&member.peer_urls, VERSION_TIMEOUT));
     for (member, answer) in members.iter().zip(futures_util::future::join_all(asking).await) {

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use super::Node;
 use super::threads::Fatal;
-use crate::peer::{self, Peers};
+use crate::peer::Peers;
 use crate::pool::beat;
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ pub(crate) async fn generation_to_announce(node: &Node) -> Option<Generation> {
 
 /// A member that joins or was imported catches up before it can announce itself. So it first asks the etcds what their
 /// entries mean. `remotes` are the members of the cluster that it joins.
-pub(crate) async fn follow_etcds(peers: Peers<'_>, booted: &mut Booted, remotes: &[peer::RemoteMember]) {
+pub(crate) async fn follow_etcds(peers: Peers<'_>, booted: &mut Booted, remotes: &[Member]) {
     let membership = booted.applier.membership().clone();
     if membership.members().any(|member| membership.has_announced(member.id)) {
         return;
@@ -72,11 +72,7 @@ pub(crate) async fn follow_etcds(peers: Peers<'_>, booted: &mut Booted, remotes:
 }
 
 /// Refuses to start beside a release before the previous one. Asks the members that may have run one.
-pub(crate) async fn refuse_older(
-    peers: Peers<'_>,
-    booted: &Booted,
-    remotes: &[peer::RemoteMember],
-) -> Result<(), String> {
+pub(crate) async fn refuse_older(peers: Peers<'_>, booted: &Booted, remotes: &[Member]) -> Result<(), String> {
     let known = Generation::PREVIOUS.unknown_to_running(booted.applier.membership());
     let known = known.filter(|member| member.id != booted.member_id).map(|member| &member.peer_urls);
     let urls = Vec::from_iter(known.chain(remotes.iter().map(|remote| &remote.peer_urls)).flatten());

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use lockstep_core::member::membership::Member;
 use lockstep_host::net::dialer::{Dialer, still_leads_to};
 use lockstep_host::net::http1::{self, Connection};
 use lockstep_host::net::limited::Limited;
@@ -33,21 +34,7 @@ const MAX_ANSWER_BYTES: usize = 1024 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteCluster {
     pub cluster_id: u64,
-    pub members: Vec<RemoteMember>,
-}
-
-/// A member in etcd's JSON.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
-pub struct RemoteMember {
-    pub id: u64,
-    #[serde(rename = "peerURLs", deserialize_with = "or_null")]
-    pub peer_urls: Vec<String>,
-    pub name: String,
-    #[serde(rename = "clientURLs", deserialize_with = "or_null")]
-    pub client_urls: Vec<String>,
-    #[serde(rename = "isLearner")]
-    pub is_learner: bool,
+    pub members: Vec<Member>,
 }
 
 /// The versions that a member reports: its own version, and the cluster version, which is "not_decided" until a
@@ -80,7 +67,7 @@ pub async fn get_cluster_from_peers(
 ) -> Result<RemoteCluster, ClusterError> {
     let (cluster, url) = ask(dialer, None, urls, "cluster information", "/members", limit, |headers, body| {
         let id = text(headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex).ok_or("the response has no cluster id")?;
-        let members = serde_json::from_slice::<Option<Vec<RemoteMember>>>(body).map_err(|e| e.to_string())?;
+        let members = serde_json::from_slice::<Option<Vec<Member>>>(body).map_err(|e| e.to_string())?;
         Ok(RemoteCluster { cluster_id: id, members: members.unwrap_or_default() })
     })
     .await?;
@@ -328,9 +315,4 @@ pub(super) fn chain(error: &dyn std::error::Error) -> String {
         next = cause.source();
     }
     text
-}
-
-/// Reads a list that may be `null`, because Go writes an empty list as `null`.
-fn or_null<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }

@@ -105,7 +105,7 @@ use tokio::sync::{Semaphore, watch};
 use tracing::{info, warn};
 
 pub(crate) use self::border::is_stranger;
-pub use self::client::{ClusterError, RemoteCluster, RemoteMember, get_cluster_from_peers, get_version};
+pub use self::client::{ClusterError, RemoteCluster, get_cluster_from_peers, get_version};
 pub use self::conn::PeerUrl;
 pub(crate) use self::conn::{dial_limit, refuses_connections, with_default_limit};
 pub use self::hash::HashError;

@@ -9,12 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
+use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::guard::Local;
 use lockstep_host::net::dialer::Dialer;
 use lockstep_host::net::http1::Connection;
 
-use super::client::{RemoteMember, RequestError, get, get_with, read_body, within};
+use super::client::{RequestError, get, get_with, read_body, within};
 use super::conn::{PeerUrl, connect, request};
 use super::http::{Answer, collect};
 use super::identity::{X_ETCD_CLUSTER_ID, X_SERVER_FROM, hex, parse_hex, text};
@@ -40,7 +41,7 @@ pub(crate) async fn members_through(
     (local, claim): (Local, Claim),
     (url, destination): (&str, u64),
     limit: Duration,
-) -> Option<Vec<RemoteMember>> {
+) -> Option<Vec<Member>> {
     let (url, path) = (url.parse().ok()?, path(destination, MEMBERS_PATH));
     let (_, body) = get_with(dialer, &url, &path, border::introduction(local, claim), limit).await.ok()?;
     serde_json::from_slice::<Option<_>>(&body).ok().map(Option::unwrap_or_default)

@@ -27,8 +27,8 @@ use crate::config::Config;
 use crate::discovery::{self, Error};
 use crate::jobs::{corruption, versions};
 use crate::node::releases;
+use crate::peer;
 use crate::peer::repair::{known_to, listen_to, sight};
-use crate::peer::{self, RemoteMember};
 
 /// The memory for recent log entries, from which followers that lag slightly are served. Others are served from the
 /// files of the log.
@@ -37,7 +37,7 @@ const LOG_CACHE_BYTES: u64 = 8 << 20;
 const JOIN_LIMIT: Duration = Duration::from_secs(10);
 
 /// The booted member and, if it joins a cluster, the other members of that cluster.
-pub(super) type Started = (Booted, Vec<RemoteMember>);
+pub(super) type Started = (Booted, Vec<Member>);
 
 /// Carries out the steps of the core's [`Start`]. `None` if the member stays out, because a recovery has left it out.
 pub(super) async fn boot_member(repairs: &Repairs<'_>, disks: &mut Disks) -> Result<Option<Started>, Error> {
@@ -143,7 +143,7 @@ async fn join(
     };
     let asked = seat.to_ask(owner, Some(&booted.consensus.status()));
     ask_peers(repairs.dialer, seat.local, asked, ForeignCluster::Refuse).await?;
-    Ok(Ok((booted, seat.remotes.iter().cloned().map(remote).collect())))
+    Ok(Ok((booted, seat.remotes.clone())))
 }
 
 /// It has no IDs and no initial members.
@@ -240,14 +240,7 @@ async fn find_seat(repairs: &Repairs<'_>, owner: Option<u64>) -> Result<Seat, Er
     let (asked, of) = (config.clone(), existing.clone());
     let joined = tokio::task::spawn_blocking(move || asked.join(&of)).await;
     let local = Local { member_id: joined.map_err(|e| e.to_string())??, cluster_id: existing.cluster_id };
-    let member = |RemoteMember { id, peer_urls, is_learner, name, client_urls }| Member {
-        id,
-        peer_urls,
-        is_learner,
-        name,
-        client_urls,
-    };
-    enter(repairs, local, existing.members.into_iter().map(member).collect()).await
+    enter(repairs, local, existing.members).await
 }
 
 /// The seat among these members, unless they run a release that this one cannot join.
@@ -257,8 +250,7 @@ async fn enter(
     members: Vec<Member>,
 ) -> Result<Seat, Error> {
     let seat = Seat::listed(local, members);
-    let others = Vec::from_iter(seat.remotes.iter().cloned().map(remote));
-    let Some(doubt) = versions::check_versions(peer::Peers::of(dialer, local.cluster_id), &others).await? else {
+    let Some(doubt) = versions::check_versions(peer::Peers::of(dialer, local.cluster_id), &seat.remotes).await? else {
         return Ok(seat);
     };
     // etcd takes silence for a mismatch. But nobody watches a member that rejoins, and its guard checks the release of
@@ -273,10 +265,6 @@ async fn enter(
 
 async fn listen(dialer: &Dialer, members: &[Member]) -> Vec<rejoin::Heard> {
     join_all(members.iter().map(|member| listen_to(dialer, &member.peer_urls))).await
-}
-
-fn remote(Member { id, peer_urls, is_learner, name, client_urls }: Member) -> RemoteMember {
-    RemoteMember { id, peer_urls, name, client_urls, is_learner }
 }
 
 /// The seat that the flags describe, and the other initial members.

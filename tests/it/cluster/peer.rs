@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use lockstep::proto::raftpb::{Entry, Message, MessageType};
+use lockstep_core::member::membership::Member;
 use lockstep_host::net::dialer::Dialer;
 use lockstep_server::peer::{
-    Chunks, Config, Handler, Listener, PeerUrl, RemoteMember, Taking, Timeouts, Transport, get_cluster_from_peers,
-    get_version,
+    Chunks, Config, Handler, Listener, PeerUrl, Taking, Timeouts, Transport, get_cluster_from_peers, get_version,
 };
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -443,12 +443,7 @@ async fn members_and_versions_can_be_requested() {
     let nobody = Port::reserve();
     let urls = ["https://127.0.0.1:1".to_owned(), nobody.url(), node.url.clone()];
     let cluster = get_cluster_from_peers(&Dialer::default(), &urls, PATIENCE).await.expect("a cluster");
-    let member = RemoteMember {
-        id: u64::MAX,
-        peer_urls: vec!["http://a:1".into()],
-        name: "m1".into(),
-        ..RemoteMember::default()
-    };
+    let member = Member { id: u64::MAX, peer_urls: vec!["http://a:1".into()], name: "m1".into(), ..Member::default() };
     assert_eq!((cluster.cluster_id, cluster.members), (CLUSTER, vec![member]));
     assert_eq!(get_version(&Dialer::default(), &urls, PATIENCE).await.expect("a version").server, "3.7.1");
     let error = get_version(&Dialer::default(), &urls[..2], PATIENCE).await.expect_err("nobody is there").to_string();

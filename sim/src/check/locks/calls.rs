@@ -22,6 +22,7 @@ use super::Room;
 use crate::check::{Objection, PerMember, Seen, object_naming};
 use crate::facts::Fact;
 use crate::health::{Condition, Health};
+use crate::limits::Circumstance;
 use crate::ops::LockOp;
 
 /// The time for which a call may go on watching, after its healthy member has shown that no key is older.
@@ -37,6 +38,8 @@ pub(super) struct Calls {
     health: Health,
     /// The revision that each member serves.
     served: PerMember<i64>,
+    /// That of the last step.
+    pub circumstance: Option<Circumstance>,
 }
 
 #[derive(Debug)]
@@ -80,6 +83,7 @@ impl Calls {
         rooms: &BTreeMap<String, Room>,
         last: i64,
     ) -> Result<(), Objection> {
+        self.circumstance = None;
         match seen {
             Seen::Health(health) => self.health.clone_from(health),
             Seen::Ended { member } => self.open.retain(|_, call| call.member != *member),
@@ -109,6 +113,8 @@ impl Calls {
                 let none = Room::default();
                 let room = rooms.get(call.ask.room()).unwrap_or(&none);
                 let judged = call.hear(input, room).and_then(|()| call.act(input, effects, *is_done, room));
+                self.circumstance =
+                    (call.has_unknown_peer && !call.is_canceled).then_some(Circumstance::UnknownRelease);
                 if let Err(place) = judged.and_then(|()| self.note_fate(&call, input, effects)) {
                     return object_naming(place, format!("{call:?} hears {input:?}, and does {effects:?}"), &[*number]);
                 }
@@ -221,7 +227,7 @@ impl Call {
             Input::Failed { message, .. } if self.doing == Doing::Leaving => {
                 message != EtcdError::Timeout.message() || self.since.is_none()
             }
-            _ => !self.owes_key(room) || self.has_unknown_peer && !self.is_canceled,
+            _ => !self.owes_key(room),
         };
         match (&effects.answer, &self.ask) {
             (Some(Ok(_)), _) if self.is_canceled => Err("canceled call stays in the queue"),

@@ -27,6 +27,7 @@ use lockstep_proto::mvccpb::KeyValue;
 use self::calls::Calls;
 use super::{Checker, Objection, Seen, object, object_naming};
 use crate::history::{Operation, Outcome};
+use crate::limits::Circumstance;
 use crate::ops::OpAnswer;
 use crate::ops::lock::{LockOp, guard};
 
@@ -227,6 +228,10 @@ impl Locks {
 impl Checker for Locks {
     fn name(&self) -> &'static str {
         "locks"
+    }
+
+    fn circumstances(&self) -> &[Circumstance] {
+        self.calls.circumstance.as_slice()
     }
 
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {

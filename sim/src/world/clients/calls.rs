@@ -143,7 +143,9 @@ impl Clients {
     pub(super) fn read_call(&mut self, site: &mut Site, client: u64, view: &View) -> Result<(), Failure> {
         let call = self.calls.get_mut(&client).expect("the client calls");
         let (number, member) = (call.number, call.member);
-        let read = std::mem::replace(&mut call.unread, Unread::Whole).read(call.ask.command(), view);
+        let is_renewed = |newest: &Arc<View>| call.proposed.is_none() && newest.applied_index() > view.applied_index();
+        let later = site.machines[&member].member.view().filter(is_renewed);
+        let read = std::mem::replace(&mut call.unread, Unread::Whole).read(call.ask.command(), view, later.as_deref());
         if call.proposed.is_some() {
             return self.call_has_reply(site, client, &read.map_err(|_| EtcdError::AnswerLost), None);
         }

@@ -11,10 +11,12 @@
 //! * No last sound copy of an acknowledged write is put aside or deleted, and no member serves without such a write.
 //! * A watch gets each revision once, and all members tell the same change for it.
 //! * A restored or forced history writes above all earlier revisions, and cancels a watch that has seen what it lacks.
+//!   It skips revisions only once.
 //! * A lease lasts for its TTL, and then ends, also in a new history.
 //! * No empty member starts a cluster beside data that it could know of, or joins by mistake.
 //! * Neither a clone beside its original starts, nor a cluster by a force that is left over or beside a majority.
 //! * Of two members that were forced out of one history, are still alone, and reach each other, only one goes on.
+//! * `cluster recover` is refused if and only if a majority of the voters runs, unless members wait or differ.
 //! * A known old copy does not vote, unless others are old copies, too.
 //! * A rejoining voter is not ready as a learner, and its old files leave it space. A replica is not promoted.
 //! * 20 s after the last act, each sound majority of one history serves writes, reads and watches, and so do its

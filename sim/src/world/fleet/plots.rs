@@ -90,6 +90,7 @@ const PLOTS: &[&str] = &[
 
 const STRAYS: &[&str] = &[
     "0 stop X; 100..5000 start X",
+    "0 stop A,b|B|B,C; 3000..6000 start A,B,C",
     "0 isolate X; 100..5000 connect X",
     "0 crash X|X|A,B,C",
     "0 wipe|damage-log|damage-store X",

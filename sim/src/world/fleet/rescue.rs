@@ -3,27 +3,21 @@
 use std::error::Error;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use lockstep_core::bit_flip::Corrector;
-use lockstep_core::interop::store::{self, Everything};
 use lockstep_core::member::boot::{STORE_PATH, restored_at};
 use lockstep_core::member::life_cycle::recovery::{self, Answer, Page, Prober, Survey, Waiting};
 use lockstep_core::member::membership::{Member, Membership, replica};
 use lockstep_core::member::remains::Remains;
 use lockstep_core::member::repair::files::Files;
-use lockstep_core::member::replay::Replay;
-use lockstep_core::member::salvage::{self, Accepted, Damaged, HostError, Report, STORE, Scratch, State, Work};
+use lockstep_core::member::salvage::Report;
 use lockstep_core::member::skip::unused_revision;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::disk::Disk;
+use lockstep_core::sometimes;
 
 use super::Fleet;
 use super::host::{Process, home, machine_at};
 use super::ledger::{Writes, writes_in};
-use crate::disk::MemDisk;
-
-/// The machine on which the operator salvages.
-struct Workstation;
+use crate::world::salvage;
 
 impl Fleet {
     /// The machine `at` is the endpoint. The operator reaches isolated machines, too.
@@ -58,6 +52,32 @@ impl Fleet {
         Ok(())
     }
 
+    /// `cluster recover --dry-run` at a member without a leader, if all that run are alike in that and in their list.
+    /// It must be refused if and only if a majority of the voters runs.
+    pub(super) fn audit_recovery(&mut self, at: u64) -> Option<()> {
+        let (own, past) = (self.running(at)?, &self.hosts[&at].volume.truth.past);
+        let mut running = 0;
+        for member in own.membership().members() {
+            let host = &self.hosts[&home(member)];
+            if !matches!(host.process, Process::Down) {
+                let peer = self.running(home(member)).filter(|it| it.status().leader == 0)?;
+                let is_alike = peer.local.member_id == member.id && peer.membership().is_stored_as(own.membership());
+                (is_alike && host.volume.truth.past == *past && !member.client_urls.is_empty()).then_some(())?;
+                running += usize::from(!member.is_learner);
+            }
+        }
+        own.membership().member(own.local.member_id).filter(|it| home(it) == at)?;
+        sometimes!("judged: fleet's quorum is surveyed");
+        let has_quorum = 2 * running > own.membership().voters().count();
+        let (place, story) = match Survey::take(self, &[format!("http://m{at}:2379")], &[], true) {
+            Ok(_) if has_quorum => ("a recovery overrules a majority", "may be recovered".to_owned()),
+            Err(why) if !has_quorum => ("a recovery is refused without a cause", format!("is told: {why}")),
+            _ => return None,
+        };
+        self.judge(at, |ledger, _| ledger.object(place, &story));
+        Some(())
+    }
+
     /// Salvages the volume of `at` with the snapshot of `from`. If the volume has no damage, its store counts as
     /// destroyed. The result becomes the snapshot of `at`, unless the command reports a loss or a doubt.
     pub(super) fn salvage(&mut self, at: u64, from: u64) -> Result<(), Box<dyn Error>> {
@@ -68,16 +88,8 @@ impl Fleet {
             copy.remove(STORE_PATH)?;
         }
         let (files, mut report) = (Files { disk: copy.clone(), wal_disk: copy, ..host.files() }, Report::default());
-        let mut work = Work { host: &mut Workstation, report: &mut report };
-        let damaged = Damaged::read(&files, false, &[(); 2].map(|()| Corrector::with_budget(0)), &mut work)?;
-        let Scratch { disk, folder } = work.host.scratch().map_err(salvage::Error::Host)?;
-        store::load(&disk, STORE, Bytes::copy_from_slice(file), file.len() as u64, &mut Everything)?;
-        let backup = State { replay: Replay::open_written(disk, STORE)?, sources: vec!["backup"], _folder: folder };
-        let accepted = Accepted { allow_auth_off: true, bump_revision: None };
-        let rebuilt = salvage::rebuild(&damaged, vec![backup], 0, &mut work);
-        let settled =
-            rebuilt.and_then(|mut state| salvage::settle(&mut state, &damaged, accepted, &mut report).map(|()| state));
-        let state = match settled {
+        let damaged = salvage::read(&files, &mut report)?;
+        let state = match salvage::rebuild(&damaged, Some(file), &mut report) {
             Ok(state) if report.is_complete() => state,
             other => {
                 let (log, saved) = (&damaged.log, saved.clone());
@@ -152,20 +164,6 @@ impl Prober for Fleet {
     fn is_linked(&self, urls: &[String], id: &str) -> bool {
         let mut peers = urls.iter().filter_map(|url| self.running(machine_at(url))).flat_map(|it| it.streams.keys());
         peers.any(|peer| format!("{peer:x}") == id)
-    }
-}
-
-impl salvage::Host for Workstation {
-    fn scratch(&mut self) -> Result<Scratch, HostError> {
-        let disk = Arc::new(MemDisk::new());
-        disk.create_dir_all("snap")?;
-        Ok(Scratch { disk, folder: Box::new(()) })
-    }
-
-    fn show(&mut self, _doing: &str, _done: u64, _of: u64) {}
-
-    fn check(&self) -> Result<(), HostError> {
-        Ok(())
     }
 }
 

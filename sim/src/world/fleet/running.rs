@@ -27,6 +27,7 @@ const RESTART_MS: u64 = 1_000;
 /// A member publishes itself, or gets requests, once in so many ticks.
 const REQUEST_TICKS: u64 = 7;
 const COMMIT_TICKS: u64 = 20;
+const SURVEY_TICKS: u64 = 25;
 
 impl Fleet {
     pub(super) fn tick(&mut self, at: u64) -> Option<()> {
@@ -55,6 +56,9 @@ impl Fleet {
         self.skip_revisions(at);
         if self.running(at)?.ticks % REQUEST_TICKS == 1 {
             self.request(at);
+        }
+        if self.running(at)?.ticks % SURVEY_TICKS == 0 {
+            self.audit_recovery(at);
         }
         self.pursue_changes(at)
     }

@@ -175,6 +175,12 @@ impl Membership {
         Ok(membership)
     }
 
+    /// Whether both are equal in all that a store keeps.
+    pub fn is_stored_as(&self, loaded: &Membership) -> bool {
+        let Membership { unnamed, assumed_rules, asked, max_learners, .. } = loaded.clone();
+        Membership { unnamed, assumed_rules, asked, max_learners, ..self.clone() } == *loaded
+    }
+
     /// All members, ascending by id.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.members.values()

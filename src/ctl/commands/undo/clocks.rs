@@ -1,8 +1,8 @@
 //! The link between times and revisions in a running cluster.
 //!
 //! Each member knows when it has applied which revision, since its own start. One that was cut off has applied entries
-//! late, so all members are asked, and the earliest time counts. The result needs a majority of the voters, one of
-//! which has had each write in time. A member that was following a leader then gives only an estimate.
+//! late, so all members are asked, and the earliest time counts. The result needs a [`Proof::Majority`].
+//! A member that was following a leader then gives only an estimate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -73,7 +73,8 @@ pub(super) fn revision_at(client: &Client, unix_ms: u64, is_relative: bool) -> R
                 continue;
             }
         }
-        claims.extend(revision.map(|value| Claim { id: clock.id, value, was_current: answer["current"] != false }));
+        let (was_current, had_backlog) = (answer["current"] != false, answer["backlog"] == true);
+        claims.extend(revision.map(|value| Claim { id: clock.id, value, was_current, had_backlog }));
     }
     let Some(revision) = claims.iter().map(|claim| claim.value).max() else {
         return Err(Unknown { unix_ms, why, is_ambiguous, estimate: None });
@@ -83,7 +84,7 @@ pub(super) fn revision_at(client: &Client, unix_ms: u64, is_relative: bool) -> R
     let why = if estimate.is_none() {
         format!("those that remember it were cut off or behind, at revision {revision}")
     } else if proof == Proof::Estimate {
-        format!("only a minority of the members remembers it, as revision {revision}, which may be too old")
+        format!("only a minority was up to date and remembers it, as revision {revision}, which may be too old")
     } else if let Some(blur_ms) = blur_ms.filter(|ms| clocks.has_passed(revision, unix_ms.saturating_add_signed(*ms))) {
         format!("members remember it only to {:.1} s, so revision {revision} may be too old", blur_ms as f64 / 1e3)
     } else {
@@ -105,7 +106,7 @@ pub(super) fn times(client: &Client, revisions: impl Iterator<Item = i64>) -> BT
                 let steady = answer["steady"][at].as_i64().unwrap_or(as_shown).saturating_sub(clock.ahead_ms);
                 let value = if clock.has_jumped { as_shown } else { steady };
                 let was_current = answer["current"][at] != false;
-                is_near(value, steady).then_some(Claim { id: clock.id, value, was_current })
+                is_near(value, steady).then_some(Claim { id: clock.id, value, was_current, had_backlog: false })
             };
             let claims: Vec<Claim> = clocks.members.iter().zip(&answers).filter_map(claim).collect();
             let earliest = claims

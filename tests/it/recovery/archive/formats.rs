@@ -67,7 +67,7 @@ fn old_moments_are_thinned_out_but_never_become_earlier() {
     (1..=count).for_each(|index| moments.record(Moment { index, revision: index as i64, unix_ms: index }));
     assert!(moments.after(0).len() <= 1 << 17);
     for revision in (2..count).step_by(997) {
-        let unix_ms = moments.time_of(revision as i64).expect("a time");
+        let unix_ms = moments.after(revision - 1)[0].unix_ms;
         assert!((revision..=revision + 1 + (count - revision) / 2_000).contains(&unix_ms), "{revision} at {unix_ms}");
     }
 }
