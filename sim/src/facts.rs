@@ -100,7 +100,8 @@ pub enum Fact<'a> {
     RevisionAt {
         at_us: u64,
         revision: i64,
-        is_proven: bool,
+        /// The members that remember it, if that counts as a proof.
+        proven_by: &'a [u64],
     },
     /// These members know when this revision was written, and are a majority.
     Dated {

@@ -57,7 +57,6 @@ const FORGETTING: &[&str] = &[
     "a last copy is destroyed",
     "a salvage hides a loss",
     "a revision has two changes",
-    "a history skips twice",
     "a member has other entries than its leader",
     "a member takes part twice",
     "a known old copy votes",

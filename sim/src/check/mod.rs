@@ -432,7 +432,7 @@ fn unseen<'a>(looked: &mut u64, entries: &'a [Entry]) -> &'a [Entry] {
     new
 }
 
-fn request_of(entry: &Entry) -> Option<InternalRaftRequest> {
+pub(crate) fn request_of(entry: &Entry) -> Option<InternalRaftRequest> {
     prost::Message::decode(entry.data.clone().filter(|_| entry.r#type() == EntryType::EntryNormal)?).ok()
 }
 

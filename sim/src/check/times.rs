@@ -1,13 +1,14 @@
 //! The revision that members give for a time, as for `undo --to-time`, is that of this time.
 //!
-//! It has no later write. If it counts as proven, it has each write that any member had applied 1.5 s earlier. A
-//! majority dates a revision only if one of its processes ran when the revision was written. A clock that is not steady
-//! adds a second to both bounds. Times before the last change of the voters are judged by the first rule only.
+//! It has no later write. If it counts as proven, a majority remembers it, and it has each write that any member had
+//! applied 1.5 s earlier. A majority dates a revision only if one of its processes ran when the revision was written. A
+//! clock that is not steady adds a second to both bounds. Times before the last change of the voters are judged by the
+//! first rule only.
 
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::sometimes;
 
-use super::{Checker, Objection, PerMember, Seen, object};
+use super::{Checker, Objection, PerMember, Seen, is_majority, object};
 use crate::facts::Fact;
 use crate::knobs::Knobs;
 
@@ -35,13 +36,17 @@ impl Times {
         self.shown[..self.shown.partition_point(|(shown_us, _)| *shown_us <= at_us)].last().map_or(0, |it| it.1)
     }
 
-    fn judge(&self, at_us: u64, revision: i64, is_proven: bool) -> Result<(), Objection> {
+    fn judge(&self, at_us: u64, revision: i64, proven_by: &[u64]) -> Result<(), Objection> {
         let most = self.revision_at(at_us + 1_000 + self.skew_us);
         if revision > most {
             return object("a time has a later write", format!("at {at_us} µs it was {most}, not {revision}"));
         }
         let before_us = at_us.saturating_sub(self.late_us + self.skew_us);
-        let least = if is_proven && before_us > self.voters.2 { self.revision_at(before_us) } else { 0 };
+        let is_proven = !proven_by.is_empty() && before_us > self.voters.2;
+        if is_proven && !is_majority(proven_by, &self.voters.0) {
+            return object("a minority proves a time", format!("members {proven_by:?} vouch for {revision}"));
+        }
+        let least = if is_proven { self.revision_at(before_us) } else { 0 };
         sometimes!(least > 0, "judged: revision at a time");
         if revision < least {
             let story = format!("members vouch for {revision} at {at_us} µs, but {least} was shown by {before_us} µs");
@@ -69,8 +74,8 @@ impl Checker for Times {
                 }
             }
             Seen::Within { fact: Fact::ClockIsAltered, .. } => self.skew_us = 2 * TOLERANCE_US,
-            Seen::Within { fact: Fact::RevisionAt { at_us, revision, is_proven }, .. } => {
-                return self.judge(*at_us, *revision, *is_proven);
+            Seen::Within { fact: Fact::RevisionAt { at_us, revision, proven_by }, .. } => {
+                return self.judge(*at_us, *revision, proven_by);
             }
             Seen::Within { fact: Fact::Dated { revision, by }, .. } => {
                 let first = self.shown.iter().find(|(_, shown)| shown >= revision);

@@ -196,6 +196,11 @@ pub enum Event {
         request: u64,
         result: Result<Response, EtcdError>,
     },
+    /// A request is applied after it was answered with a timeout.
+    LateReply {
+        request: u64,
+        result: Result<Response, EtcdError>,
+    },
     /// The membership at this index. Sent at boot, after installing a snapshot, and when it may have changed.
     Members {
         index: u64,

@@ -145,6 +145,8 @@ impl Process {
                             (result, None) => result,
                         };
                         events.push(Event::Reply { request: id, result });
+                    } else {
+                        events.push(Event::LateReply { request: id, result });
                     }
                 }
                 self.admit(now, events);

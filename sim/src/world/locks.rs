@@ -210,14 +210,19 @@ impl LockCalls {
         site.wake(member);
     }
 
-    /// A member has answered a proposal, which may be that of a call.
-    pub(super) fn lock_reply(&mut self, site: &mut Site, member: u64, id: u64, result: &Result<Response, EtcdError>) {
+    /// Takes each reply to a proposal, also a second one.
+    pub(super) fn attempt_ends(&mut self, site: &mut Site, member: u64, id: u64, result: &Result<Response, EtcdError>) {
         if let Some(&number) = self.entering.get(&(member, id)) {
             self.attempts.entry((member, number)).or_default().answered(id, result);
             if let Ok(Response::Txn(TxnResponse { succeeded: true, header, .. })) = result {
                 site.tell(member, Fact::CallCreates { number, revision: revision_of(header) });
             }
         }
+    }
+
+    /// A member has answered a proposal, which may be that of a call.
+    pub(super) fn lock_reply(&mut self, site: &mut Site, member: u64, id: u64, result: &Result<Response, EtcdError>) {
+        self.attempt_ends(site, member, id, result);
         let Some((request, _)) = self.find(member, id) else { return };
         let step = match result {
             Ok(Response::Txn(txn)) => Step::Response { request, input: Box::new(Input::Txn(txn.clone())) },

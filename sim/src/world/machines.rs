@@ -392,6 +392,9 @@ impl Simulation {
                         Err(error) => self.request_failed(id, request, error),
                     }
                 }
+                Event::LateReply { request, result } => {
+                    self.lock_calls.attempt_ends(&mut self.site, id, request, &result)
+                }
                 Event::Turn(turn) => self.site.show(&Seen::Turn { member: id, turn: &turn })?,
                 Event::Batch { consistent_index } => {
                     self.site.trace.line(now_us, format_args!("{id:x} Batch up to {consistent_index}"));

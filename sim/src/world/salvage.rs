@@ -2,7 +2,7 @@
 //!
 //! At the end of an audited run, copies of one member's disk are damaged: leaves and values of the store, records of the
 //! log, or the whole store. Each copy is salvaged, with or without a backup from the middle of the faults, and compared
-//! with the member. A failure is reported as `process`.
+//! with the member. Authentication must stay on. A failure is reported as `process`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,6 @@ use crate::fault::bit_flip::{bits_of_leaf, places_of_values};
 use crate::random::{Purpose, Random};
 
 const COPIES: usize = 3;
-const ACCEPTED: Accepted = Accepted { allow_auth_off: true, bump_revision: Some(1) };
 
 type Keys = BTreeMap<Bytes, KeyValue>;
 
@@ -42,8 +41,8 @@ impl Backup {
     /// This member has just had an event.
     pub(super) fn take(&mut self, site: &Site, id: u64) {
         let is_time = site.knobs.audit_seed > 0 && self.0.is_none() && site.now_us > site.knobs.safety_ms * 500;
-        if is_time && site.is_up(id) && audit::is_due(site, id) {
-            self.0 = Some((id, site.machines[&id].member.disk().fork()));
+        if is_time && site.is_up(id) && audit::is_due(site, id) && site.machines[&id].stored >= site.cluster.since(id) {
+            self.0 = Some(site.machines[&id].member.disk()).filter(|it| !it.is_fused()).map(|it| (id, it.fork()));
         }
     }
 }
@@ -55,7 +54,12 @@ pub(super) fn read(files: &Files, report: &mut Report) -> Result<Damaged, Error>
 }
 
 /// The settled state. `backup` is a snapshot.
-pub(super) fn rebuild(damaged: &Damaged, backup: Option<&[u8]>, report: &mut Report) -> Result<State, Error> {
+pub(super) fn rebuild(
+    damaged: &Damaged,
+    backup: Option<&[u8]>,
+    accepted: Accepted,
+    report: &mut Report,
+) -> Result<State, Error> {
     let mut work = Work { host: &mut Workstation, report };
     let mut copies = Vec::new();
     if let Some(file) = backup {
@@ -64,7 +68,7 @@ pub(super) fn rebuild(damaged: &Damaged, backup: Option<&[u8]>, report: &mut Rep
         copies.push(State { replay: Replay::open_written(disk, STORE)?, sources: vec!["backup"], _folder: folder });
     }
     let mut state = salvage::rebuild(damaged, copies, 0, &mut work)?;
-    salvage::settle(&mut state, damaged, ACCEPTED, report).map(|()| state)
+    salvage::settle(&mut state, damaged, accepted, report).map(|()| state)
 }
 
 /// The members are at rest, and have committed their stores.
@@ -74,6 +78,8 @@ pub(super) fn audit(site: &Site, Backup(backup): &Backup) -> Result<(), Failure>
     let is_applied = |view: &Arc<View>| member.status().is_some_and(|it| it.last_index == view.applied_index());
     let Some(view) = member.view().filter(is_applied) else { return Ok(()) };
     let (random, mut judged) = (&mut Random::new(site.knobs.audit_seed, Purpose::Disk), false);
+    let has_users = member.auth().is_enabled();
+    let accepted = Accepted { allow_auth_off: !has_users, bump_revision: Some(1) };
     let result = audit::without_marks(|| {
         let (truth, mut snapshot) = (keys_of(&view).map_err(unreadable)?, Vec::new());
         let older = audit::start(member, older.fork())?;
@@ -85,7 +91,11 @@ pub(super) fn audit(site: &Site, Backup(backup): &Backup) -> Result<(), Failure>
             let (damage, backup) = (damage(&disk, random), random.permille(700).then_some(&snapshot[..]));
             let files = Files { disk: disk.clone(), wal_disk: disk, wal_dir: WAL_DIR.to_owned() };
             let mut report = Report::default();
-            let verdict = match salvaged_keys(&files, backup, &mut report) {
+            let verdict = match salvaged_keys(&files, backup, accepted, &mut report) {
+                Ok(_) if has_users && !report.is_auth_enabled => {
+                    Err(("a salvage opens a cluster", format!("{report:?}")))
+                }
+                Err(Error::Unusable(_)) if has_users && !report.is_complete() => Ok(()),
                 Ok(keys) => compare(&truth, &keys, &report).inspect(|()| judged = true),
                 Err(Error::NothingLeft) => Ok(()),
                 Err(error) => Err(("a salvage fails", error.to_string())),
@@ -123,10 +133,10 @@ fn damage(disk: &MemDisk, random: &mut Random) -> &'static str {
     damage
 }
 
-fn salvaged_keys(files: &Files, backup: Option<&[u8]>, report: &mut Report) -> Result<Keys, Error> {
+fn salvaged_keys(files: &Files, backup: Option<&[u8]>, accepted: Accepted, report: &mut Report) -> Result<Keys, Error> {
     let damaged = read(files, report)?;
-    let state = rebuild(&damaged, backup, report)?;
-    let ((), (mut store, _backend)) = state.replay.change(|store| salvage::amend(store, &damaged, ACCEPTED, report))?;
+    let state = rebuild(&damaged, backup, accepted, report)?;
+    let ((), (mut store, _backend)) = state.replay.change(|store| salvage::amend(store, &damaged, accepted, report))?;
     Ok(keys_of(&store.publish(store.consistent_index()))?)
 }
 

@@ -65,7 +65,8 @@ impl Times {
             }));
             if let Some(revision) = claims.iter().map(|claim| claim.value).max() {
                 let is_proven = Proof::of(&claims, &voters) == Proof::Majority;
-                site.tell(0, Fact::RevisionAt { at_us: at_ms * 1_000, revision, is_proven });
+                let proven_by = &Vec::from_iter(claims.iter().map(|claim| claim.id).filter(|_| is_proven));
+                site.tell(0, Fact::RevisionAt { at_us: at_ms * 1_000, revision, proven_by });
             }
         }
         let newest = asked.iter().filter_map(|it| it.2.after(0).last()).map(|moment| moment.revision).max();

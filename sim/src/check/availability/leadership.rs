@@ -34,6 +34,8 @@ pub(super) struct Leadership {
     pub removals: BTreeSet<u64>,
     /// When a leader last transferred its leadership, or stepped down.
     transferred_us: Option<u64>,
+    /// The number of faulty links, and when it has last fallen.
+    links: (usize, u64),
 }
 
 #[derive(Debug)]
@@ -64,6 +66,8 @@ impl Leadership {
                     && vacancy.unaware.remove(member)
                     && vacancy.unaware.is_empty()
                     && bounds.knobs.latest_message_us() == 0
+                    // A member that has just lost another connection, too, distrusts the sign for up to three ticks.
+                    && self.links.1 + 3 * bounds.tick_us < now_us
                 {
                     vacancy.due_us = vacancy.due_us.min(now_us + bounds.hops_us + 10_000);
                 }
@@ -88,6 +92,8 @@ impl Leadership {
     pub(super) fn changed(&mut self, change: &Change, scene: Scene) {
         let Scene { now_us, cluster, duties, bounds } = scene;
         self.vacancy = None;
+        let faulty = cluster.health.links.len();
+        self.links = (faulty, if faulty < self.links.0 { now_us } else { self.links.1 });
         let Some((leader, _)) = self.firm else { return };
         let others = cluster.without_replicas().filter(|id| *id != leader.id);
         let is_silent = !cluster.members.contains_key(&leader.id)

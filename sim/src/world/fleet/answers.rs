@@ -140,12 +140,6 @@ impl Ledger {
                 }
             }
             self.demand_one_change(truth, revision, &kv.key);
-            if key.starts_with(SKIP_PREFIX) {
-                let changes = &self.lineage(&truth.past).expect("it has committed a request").changes;
-                if changes.values().filter(|other| **other == kv.key).count() > 2 {
-                    self.object_in(self.amnesia(&truth.past), "a history skips twice", &format!("sends {revision}"));
-                }
-            }
         }
     }
 

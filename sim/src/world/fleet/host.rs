@@ -16,6 +16,7 @@ use lockstep_core::member::repair::files::Files;
 use lockstep_core::member::repair::helper::Helper;
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::Instant;
+use lockstep_proto::etcdserverpb::RevisionSkip;
 
 use super::changes::Hearing;
 use super::clients::Client;
@@ -106,6 +107,8 @@ pub(super) struct Running {
     pub is_left_out: bool,
     /// That of the last leader that it has followed.
     pub leader: Past,
+    /// The committed skips of revisions. Of several that were proposed at one revision, only the first may count.
+    pub skips: Vec<RevisionSkip>,
     pub ticks: u64,
 }
 
@@ -162,6 +165,12 @@ impl Running {
 
     pub(super) fn is_replica(&self) -> bool {
         self.member.has_replica_flag && replica::lacks_vote(self.membership(), self.local.member_id)
+    }
+
+    pub(super) fn has_skipped_twice(&self, view: &View) -> bool {
+        let is_repeat =
+            |skip: &&RevisionSkip| self.skips.iter().find(|it| it.at == skip.at).is_some_and(|it| it.to != skip.to);
+        self.skips.iter().filter(is_repeat).any(|skip| view.skipped().iter().any(|skipped| skipped.end == skip.to))
     }
 
     pub(super) fn claim(&self, peer: u64) -> Claim {

@@ -11,7 +11,7 @@
 //! * No last sound copy of an acknowledged write is put aside or deleted, and no member serves without such a write.
 //! * A watch gets each revision once, and all members tell the same change for it.
 //! * A restored or forced history writes above all earlier revisions, and cancels a watch that has seen what it lacks.
-//!   It skips revisions only once.
+//!   It skips revisions only once, and none of its snapshot.
 //! * A lease lasts for its TTL, and then ends, also in a new history.
 //! * No empty member starts a cluster beside data that it could know of, or joins by mistake.
 //! * Neither a clone beside its original starts, nor a cluster by a force that is left over or beside a majority.
@@ -394,6 +394,14 @@ impl Ledger {
             self.object(UNDONE, "has other writes than its snapshot, although no leader has committed one");
         }
         truth.writes.extend(writes);
+    }
+
+    /// A skip must spare the last revision of the snapshot, at which clients may go on.
+    pub(super) fn keeps_snapshot(&mut self, truth: &Truth, view: &View) {
+        let Past::Restored(Saved { revision, .. }) = *self.beginning(&truth.past) else { return };
+        if view.skipped().iter().any(|skipped| skipped.start == revision) {
+            self.object("a kept revision is skipped", &format!("refuses revision {revision} of its snapshot"));
+        }
     }
 
     /// `cluster recover` has forced this volume out of the `former` history. Those that answered have these writes.

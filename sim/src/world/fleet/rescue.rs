@@ -8,7 +8,7 @@ use lockstep_core::member::life_cycle::recovery::{self, Answer, Page, Prober, Su
 use lockstep_core::member::membership::{Member, Membership, replica};
 use lockstep_core::member::remains::Remains;
 use lockstep_core::member::repair::files::Files;
-use lockstep_core::member::salvage::Report;
+use lockstep_core::member::salvage::{Accepted, Report};
 use lockstep_core::member::skip::unused_revision;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::disk::Disk;
@@ -89,7 +89,8 @@ impl Fleet {
         }
         let (files, mut report) = (Files { disk: copy.clone(), wal_disk: copy, ..host.files() }, Report::default());
         let damaged = salvage::read(&files, &mut report)?;
-        let state = match salvage::rebuild(&damaged, Some(file), &mut report) {
+        let accepted = Accepted { allow_auth_off: true, bump_revision: None };
+        let state = match salvage::rebuild(&damaged, Some(file), accepted, &mut report) {
             Ok(state) if report.is_complete() => state,
             other => {
                 let (log, saved) = (&damaged.log, saved.clone());

@@ -18,6 +18,7 @@ use lockstep_proto::raftpb::{EntryType, MessageType};
 use super::Fleet;
 use super::host::{Process, home};
 use super::ledger::{Past, writes_in};
+use crate::check::request_of;
 use crate::facts::BUG;
 use crate::fault::change::peer_url;
 use crate::member::Event;
@@ -188,6 +189,7 @@ impl Fleet {
                 self.messages.push((at, message));
             }
             Event::Committed(entries) => {
+                running.skips.extend(entries.iter().filter_map(|entry| request_of(entry)?.revision_skip));
                 let first = entries.iter().find(|it| it.r#type() == EntryType::EntryNormal && !it.data().is_empty())?;
                 let leader = (running.status().role != Role::Leader).then(|| running.leader.clone());
                 let witness = self.hosts[&at].volume.truth.witness.filter(|other| self.has_data(*other));
@@ -202,7 +204,13 @@ impl Fleet {
                 let truth = &mut self.host(at).volume.truth;
                 (truth.writes, truth.lacks_values) = (writes, false);
             }
-            Event::Published(view) => self.judge(at, |ledger, truth| ledger.shows(truth, writes_in(&view))),
+            Event::Published(view) if running.has_skipped_twice(&view) => {
+                self.judge(at, |ledger, _| ledger.object("a history skips twice", "has applied a stale skip"));
+            }
+            Event::Published(view) => self.judge(at, |ledger, truth| {
+                ledger.shows(truth, writes_in(&view));
+                ledger.keeps_snapshot(truth, &view);
+            }),
             Event::Members { index, membership } => self.members_changed(at, index, &membership)?,
             Event::SnapshotEnded { sender, ok } => {
                 let to = running.local.member_id;

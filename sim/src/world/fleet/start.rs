@@ -302,6 +302,7 @@ impl Fleet {
             is_left_out: false,
             leader: Past::Empty,
             history: None,
+            skips: Vec::new(),
             ticks: 0,
         }));
         ask(self, Some(&status))?;
