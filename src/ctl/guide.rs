@@ -89,9 +89,13 @@ const OWN: &[(&str, &[&str], &[Code])] = &[
             (11, "a finding is critical: requests fail, data is damaged, or the member cannot start"),
         ],
     ),
-    ("du", &["/registry/ --depth 2", "--snapshot backup.db"], &[LOGIN, FORMAT]),
+    ("du", &["/registry/ --depth 2", "--source backup.db"], &[LOGIN, FORMAT]),
     ("export", &["--data-dir /var/lib/lockstep/data --to-etcd /var/lib/etcd/exported"], &[]),
-    ("history", &["/app/size"], &[LOGIN, FORMAT]),
+    (
+        "history",
+        &["/app/size", "--prefix /app/ --from '10m ago' --to '5m ago' --source s3://backups/etcd"],
+        &[LOGIN, FORMAT],
+    ),
     (
         "import",
         &["--check", "--from-etcd /var/lib/etcd/default --data-dir /var/lib/lockstep/data"],
@@ -145,7 +149,7 @@ const OWN: &[(&str, &[&str], &[Code])] = &[
     ),
     (
         "undo",
-        &["--prefix /app/ --to-time '10m ago' --dry-run"],
+        &["--prefix /app/ --to-time '10m ago' --dry-run", "/app/size --source backup.db"],
         &[
             (0, "success, or nothing to undo"),
             (1, "some keys of the plan were left alone, it was not confirmed, or another error"),

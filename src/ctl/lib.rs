@@ -17,6 +17,7 @@ pub mod offline;
 pub mod output;
 pub(crate) mod printer;
 pub(crate) mod progress;
+mod survey;
 pub mod tree;
 mod v2;
 

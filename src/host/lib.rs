@@ -7,6 +7,7 @@
 //! datadir   creates data directories, and converts those of etcd
 //! command   from the flags of a command to its client
 //! client    a client of etcd's API
+//! report    what a member reports about itself, with the codes of its problems
 //! net       addresses, connections and TLS
 //! os        the operating system: files, limits, error texts
 //! text      text as people write it: lines, sizes, times, YAML
@@ -22,4 +23,5 @@ pub mod golang;
 pub mod net;
 pub mod os;
 pub mod pflag;
+pub mod report;
 pub mod text;

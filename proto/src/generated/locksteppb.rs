@@ -128,6 +128,14 @@ pub struct Folder {
     pub keys: u64,
     #[prost(uint64, tag = "3")]
     pub bytes: u64,
+    /// Former values and deletions.
+    #[prost(uint64, tag = "4")]
+    pub history_revisions: u64,
+    #[prost(uint64, tag = "5")]
+    pub history_bytes: u64,
+    /// What all rows take of the quota.
+    #[prost(uint64, tag = "6")]
+    pub total_bytes: u64,
 }
 /// Generated client implementations.
 #[cfg(feature = "grpc")]

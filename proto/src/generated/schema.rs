@@ -495,6 +495,9 @@ pub static LOCKSTEPPB_FOLDER: Message = Message { name: "locksteppb.Folder", fie
     Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, repeated: false, in_oneof: false },
     Field { number: 2, name: "keys", json_name: "keys", kind: Kind::Uint64, repeated: false, in_oneof: false },
     Field { number: 3, name: "bytes", json_name: "bytes", kind: Kind::Uint64, repeated: false, in_oneof: false },
+    Field { number: 4, name: "history_revisions", json_name: "historyRevisions", kind: Kind::Uint64, repeated: false, in_oneof: false },
+    Field { number: 5, name: "history_bytes", json_name: "historyBytes", kind: Kind::Uint64, repeated: false, in_oneof: false },
+    Field { number: 6, name: "total_bytes", json_name: "totalBytes", kind: Kind::Uint64, repeated: false, in_oneof: false },
 ] };
 pub static ETCDSERVERPB_REQUESTHEADER: Message = Message { name: "etcdserverpb.RequestHeader", fields: &[
     Field { number: 1, name: "ID", json_name: "ID", kind: Kind::Uint64, repeated: false, in_oneof: false },

@@ -42,7 +42,7 @@ const TURNS: usize = 4;
 const LEAST_SHARE: Duration = Duration::from_secs(5);
 const SHRINK_AT_MOST: Duration = Duration::from_secs(20);
 /// Mutants that need lines which few seeds draw. Each is tested with a scenario, whose timing the seeds vary.
-const SCRIPTED: [(Mutation, &str); 10] = [
+const SCRIPTED: [(Mutation, &str); 11] = [
     (Mutation::ChainNeverRead, LOST_OBJECTS),
     (Mutation::PrunedUnverified, LOST_OBJECTS),
     (Mutation::ConflictTakenForSuccess, LOST_OBJECTS),
@@ -53,6 +53,7 @@ const SCRIPTED: [(Mutation, &str); 10] = [
     (Mutation::OldPreVoteIgnored, LAST_WITHOUT_PRE_VOTE),
     (Mutation::WipedMemberUnguarded, include_str!("../../scenarios/wiped-member.scenario")),
     (Mutation::DamagedMembersSuffice, DAMAGED_STAY),
+    (Mutation::BacklogVouches, include_str!("../../scenarios/leader-fails-after-acknowledging.scenario")),
 ];
 /// Mutants that long runs seldom expose, each with the subject of its episodes.
 const IN_EPISODES: [(Mutation, &str); 2] =

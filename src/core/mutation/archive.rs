@@ -151,9 +151,9 @@ rows! {
         about: "members vouch for the revision at a time although entries were waiting in their logs",
         source: "Lockstep 0.6.0",
         checkers: &["times"],
-        trigger: &["crash", "kill", "crash-all", "isolate"],
+        trigger: &["kill", "isolate"],
         members: 3,
-        knobs: [("early_election", 0), ("fault_every_ms", 2_000), ("delay_us", 5_000)],
-        faults: ["crash"],
+        knobs: [],
+        faults: [],
     }
 }

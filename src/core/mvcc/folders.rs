@@ -9,13 +9,23 @@ use super::{Size, View};
 
 /// Longer prefixes are no folders: their keys count for the folders above.
 const FOLDER_BYTES: usize = 256;
+/// What a row takes of the quota, beside its key and value.
+pub(crate) const ROW_BYTES: u64 = 40;
 /// The last folder of Kubernetes' `--etcd-prefix`: the default, and that of OpenShift.
 const REGISTRIES: [&[u8]; 2] = [b"/registry/", b"/kubernetes.io/"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum By {
+    /// With the history.
     Bytes,
     Keys,
+}
+
+/// The present keys, and the history: former values and deletions, which stay until a compaction.
+#[derive(Clone, Copy, Debug, Default)]
+struct Rows {
+    live: Size,
+    history: Size,
 }
 
 /// Adds up keys, which must arrive in order.
@@ -24,12 +34,19 @@ pub struct Largest {
     most: usize,
     /// The innermost open folder, and the length and size of each folder around it.
     path: Vec<u8>,
-    open: Vec<(usize, Size)>,
+    open: Vec<(usize, Rows)>,
     closed: BinaryHeap<Ranked>,
 }
 
-/// The size that decides, the prefix, its keys and its bytes. So a folder ranks before those in it.
-type Ranked = (Reverse<u64>, Vec<u8>, u64, u64);
+/// The size that decides, the prefix, and its figures. So a folder ranks before those in it.
+type Ranked = (Reverse<u64>, Vec<u8>, [u64; 5]);
+
+impl Rows {
+    fn total_bytes(self) -> u64 {
+        let all = self.live + self.history;
+        all.bytes + all.keys * ROW_BYTES
+    }
+}
 
 impl Largest {
     pub fn new(by: By, most: usize) -> Largest {
@@ -37,26 +54,36 @@ impl Largest {
     }
 
     /// Adds a key to `prefix`, and to its first `depth` folders below that.
-    pub fn add_below(&mut self, prefix: &[u8], depth: usize, key: &[u8], size: Size) {
+    fn add_below(&mut self, prefix: &[u8], depth: usize, key: &[u8], size: Rows) {
         self.add(key, [prefix.len()].into_iter().chain(ends(key, prefix.len()).take(depth)), size);
     }
 
     /// Returns the largest first.
-    pub fn finish(mut self) -> Vec<Folder> {
+    fn finish(mut self) -> Vec<Folder> {
         self.close_unless(|_| false);
-        let folder = |(_, prefix, keys, bytes)| Folder { prefix, keys, bytes };
+        let folder = |(_, prefix, [keys, bytes, history_revisions, history_bytes, total_bytes]): Ranked| Folder {
+            prefix,
+            keys,
+            bytes,
+            history_revisions,
+            history_bytes,
+            total_bytes,
+        };
         self.closed.into_sorted_vec().into_iter().map(folder).collect()
     }
 
     /// Adds a key to its prefixes of these lengths.
-    fn add(&mut self, key: &[u8], lengths: impl IntoIterator<Item = usize>, size: Size) {
-        if size.keys == 0 {
+    fn add(&mut self, key: &[u8], lengths: impl IntoIterator<Item = usize>, size: Rows) {
+        if size.total_bytes() == 0 {
             return;
         }
         self.close_unless(|folder| key.starts_with(folder));
         for length in lengths {
             match self.open.binary_search_by_key(&length, |(length, _)| *length) {
-                Ok(at) => self.open[at].1 += size,
+                Ok(at) => {
+                    let sum = &mut self.open[at].1;
+                    (sum.live, sum.history) = (sum.live + size.live, sum.history + size.history);
+                }
                 Err(at) => self.open.insert(at, (length, size)),
             }
             self.path.extend_from_slice(key.get(self.path.len()..length).unwrap_or_default());
@@ -64,10 +91,14 @@ impl Largest {
     }
 
     fn close_unless(&mut self, stays: impl Fn(&[u8]) -> bool) {
-        while let Some((_, size)) = self.open.pop_if(|_| !stays(&self.path)) {
-            let rank = Reverse(if self.by == By::Bytes { size.bytes } else { size.keys });
+        while let Some((_, size @ Rows { live, history })) = self.open.pop_if(|_| !stays(&self.path)) {
+            let rank = Reverse(if self.by == By::Bytes { size.total_bytes() } else { live.keys });
             if self.closed.len() < self.most || self.closed.peek().is_some_and(|least| rank <= least.0) {
-                self.closed.push((rank, self.path.clone(), size.keys, size.bytes));
+                self.closed.push((
+                    rank,
+                    self.path.clone(),
+                    [live.keys, live.bytes, history.keys, history.bytes, size.total_bytes()],
+                ));
             }
             if self.closed.len() > self.most {
                 self.closed.pop();
@@ -90,7 +121,9 @@ pub fn check(prefix: &[u8], most: usize) -> Result<(), &'static str> {
 pub fn tree(view: &View, prefix: &[u8], depth: usize, mut largest: Largest) -> Vec<Folder> {
     let deepest = |key: &[u8]| depth.checked_sub(1).map_or(Some(0), |last| ends(key, prefix.len()).nth(last));
     let are_alike = |first: &[u8], last: &[u8]| deepest(first).is_some_and(|end| last.starts_with(&first[..end]));
-    view.for_each_size(prefix, are_alike, |key, size| largest.add_below(prefix, depth, key, size));
+    view.for_each_size(prefix, are_alike, |key, live, history| {
+        largest.add_below(prefix, depth, key, Rows { live, history })
+    });
     largest.finish()
 }
 
@@ -99,9 +132,9 @@ pub fn groups(view: &View, most: usize) -> Vec<Folder> {
     let mut both = [By::Bytes, By::Keys].map(|by| Largest::new(by, most));
     let are_alike =
         |first: &[u8], last: &[u8]| matches!(place(first), (Some(_), end) if last.starts_with(&first[..end]));
-    view.for_each_size(b"", are_alike, |key, size| {
+    view.for_each_size(b"", are_alike, |key, live, history| {
         let length = group(key).len();
-        both.iter_mut().for_each(|largest| largest.add(key, [length], size));
+        both.iter_mut().for_each(|largest| largest.add(key, [length], Rows { live, history }));
     });
     let [by_bytes, mut by_keys] = both.map(Largest::finish);
     by_keys.retain(|folder| !by_bytes.contains(folder));

@@ -156,11 +156,12 @@ impl View {
 
     /// Calls `f` with the keys below a prefix and their sizes, in order and in the newest state of the store. If two
     /// keys `are_alike`, `f` may get the first one for both, and for all between them.
+    /// The second size is that of the history.
     pub(crate) fn for_each_size(
         &self,
         prefix: &[u8],
         are_alike: impl Fn(&[u8], &[u8]) -> bool,
-        f: impl FnMut(&[u8], Size),
+        f: impl FnMut(&[u8], Size, Size),
     ) {
         self.index.for_each_size(prefix, are_alike, f);
     }

@@ -1,43 +1,47 @@
-//! `du`: the keys and bytes below a prefix, as a tree of its largest folders.
+//! `du`: the keys and the history below a prefix, as a tree of its largest folders.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
-use lockstep_core::mvcc::Size;
 use lockstep_core::mvcc::folders::{self, By, Folder, Largest};
 use lockstep_host::golang::{human_bytes, printable};
 use lockstep_proto::locksteppb::SizesRequest;
 use serde_json::json;
 
-use super::snapshot::{ANY_DIGEST, check_digest, failed, path_of};
-use crate::client::Client;
+use super::archive::{IDENTITY, INSTANCE, TIMELINE};
+use super::snapshot::ANY_DIGEST;
+use super::undo::reader::{Reader, SOURCE};
 use crate::flags::{Kind, flag};
-use crate::offline::file::{self, Snapshot};
 use crate::printer::Format;
-use crate::progress::Stages;
 use crate::tree::Command;
-use crate::{Action, Context, Failure, code, emit, leaf};
+use crate::{Action, Context, Failure, code, emit, leaf, say_error};
 
 pub(crate) const COMMAND: Command = Command {
     flags: &[
         flag("depth", Kind::Count32, "3", "levels of folders below the prefix"),
         flag("limit", Kind::Count32, "40", "most folders to show; the smallest are summed up"),
-        flag("sort-by", Kind::Text, "bytes", "what makes a folder large (bytes, keys)"),
-        flag("snapshot", Kind::Text, "", "read this snapshot file, of Lockstep or etcd, instead of a cluster"),
+        flag("sort-by", Kind::Text, "bytes", "what makes a folder large (bytes, which is the total; keys)"),
+        SOURCE,
+        flag("snapshot", Kind::Text, "", "the same as --source"),
         ANY_DIGEST,
+        IDENTITY,
+        INSTANCE,
+        TIMELINE,
     ],
-    long: "A folder is a prefix that ends with a slash. Bytes are those of the present keys and values, without
-history and before compression. With authentication, the user must be allowed to read the whole prefix.
+    long: "A folder is a prefix that ends with a slash. Its size is that of the present keys and values. Its history
+is the former values and deletions, which a compaction removes. The total adds 40 bytes a row, and is about what the
+folder takes of the quota. With authentication, the user must be allowed to read the whole prefix.
 ",
     ..leaf("du", "[prefix] [options]", "Shows which prefixes take the space", Action::Run(run))
 };
+
+const HEAD: [&str; 5] = ["total", "size", "keys", "history", "revisions"];
 
 fn run(context: &mut Context) -> Result<(), Failure> {
     let (flags, refused) = (&context.flags, |text| Failure::new(code::BAD_ARGS, text));
     let prefix = match flags.args.as_slice() {
         [] => Vec::new(),
         [prefix] => prefix.clone(),
-        _ => return Err(refused("du accepts one prefix; a file is named with --snapshot")),
+        _ => return Err(refused("du accepts one prefix; a file is named with --source")),
     };
     let by = match &*flags.text("sort-by").to_lowercase() {
         "bytes" => By::Bytes,
@@ -46,20 +50,19 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     };
     let (depth, limit) = (flags.int("depth") as u32, flags.int("limit") as u32);
     folders::check(&prefix, limit as usize).map_err(refused)?;
-    let mut found = if flags.changed("snapshot") {
-        context.printer.choose(&flags.text("write-out"), false)?;
-        let (path, mut largest) = (path_of(flags.bytes("snapshot")), Largest::new(by, limit as usize));
-        let sizes = sizes_in(&path, &prefix).map_err(|why| failed(format!("--snapshot {}: {why}", path.display())))?;
-        check_digest(flags, &path)?;
-        sizes
-            .into_iter()
-            .for_each(|(key, bytes)| largest.add_below(&prefix, depth as usize, &key, Size { keys: 1, bytes }));
-        largest.finish()
-    } else {
-        Client::open(context)?
-            .sizes(SizesRequest { prefix: prefix.clone(), depth, limit, by_keys: by == By::Keys })?
-            .folders
+    let mut found = match Reader::open(context, "snapshot")? {
+        Reader::Cluster(client) => {
+            client.sizes(SizesRequest { prefix: prefix.clone(), depth, limit, by_keys: by == By::Keys })?.folders
+        }
+        Reader::Stored(stored) => {
+            let largest = Largest::new(by, limit as usize);
+            stored.read(0, |view| Ok(folders::tree(view, &prefix, depth as usize, largest)))?
+        }
     };
+    if found.iter().any(|folder| folder.total_bytes == 0) {
+        say_error("Warning: the release of this member counts no history. `du --source` does, in a snapshot of it.");
+        found.iter_mut().for_each(|folder| folder.total_bytes = folder.bytes);
+    }
     if found.is_empty() {
         found.push(Folder { prefix, ..Folder::default() });
     }
@@ -67,33 +70,28 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         emit(Tree::new(&found).text().as_bytes());
         return Ok(());
     }
-    let row = |folder: &Folder| vec![human_bytes(folder.bytes), folder.keys.to_string(), printable(&folder.prefix)];
-    let json = |Folder { prefix, keys, bytes }: &Folder| {
-        let resource = folders::resource(prefix);
-        json!({ "prefix": printable(prefix), "resource": resource, "keys": keys, "bytes": bytes })
+    let row = |folder: &Folder| [&cells(figures(folder))[..], &[printable(&folder.prefix)]].concat();
+    let json = |Folder { prefix, keys, bytes, history_revisions, history_bytes, total_bytes }: &Folder| {
+        json!({
+            "prefix": printable(prefix), "resource": folders::resource(prefix), "keys": keys, "bytes": bytes,
+            "history_revisions": history_revisions, "history_bytes": history_bytes, "total_bytes": total_bytes,
+        })
     };
-    context.printer.listing(
-        &["size", "keys", "prefix"],
-        found.iter().map(row).collect(),
-        &found.iter().map(json).collect(),
-    )
+    let head = [&HEAD[..], &["prefix"]].concat();
+    context.printer.listing(&head, found.iter().map(row).collect(), &found.iter().map(json).collect())
 }
 
-/// The keys with this prefix that exist in a snapshot, each with its length and that of its value.
-fn sizes_in(path: &Path, prefix: &[u8]) -> Result<BTreeMap<Box<[u8]>, u64>, file::Error> {
-    let snapshot = Snapshot::open(path, "open")?;
-    let (etcd, mut sizes, mut progress, mut read) = (snapshot.etcd()?, BTreeMap::new(), Stages::default(), 0);
-    for row in etcd.key_rows()? {
-        let row = row?;
-        let header = row.header();
-        match header.value_bytes(row.value.len()).filter(|_| !row.is_deletion && header.key.starts_with(prefix)) {
-            Some(bytes) => sizes.insert(header.key.into(), (header.key.len() + bytes) as u64),
-            None => sizes.remove(header.key),
-        };
-        read += row.value.len() as u64;
-        progress.share("reading the snapshot", read, snapshot.bytes());
-    }
-    Ok(sizes)
+/// In the order of [`HEAD`].
+fn figures(folder: &Folder) -> [u64; 5] {
+    [folder.total_bytes, folder.bytes, folder.keys, folder.history_bytes, folder.history_revisions]
+}
+
+fn cells([total, size, keys, history, revisions]: [u64; 5]) -> [String; 5] {
+    [human_bytes(total), human_bytes(size), keys.to_string(), human_bytes(history), revisions.to_string()]
+}
+
+fn line([total, size, keys, history, revisions]: [String; 5], name: &str) -> String {
+    format!("{total:>8} {size:>8} {keys:>10} {history:>8} {revisions:>10}  {name}\n")
 }
 
 struct Tree<'a> {
@@ -117,31 +115,29 @@ impl Tree<'_> {
     }
 
     fn text(&self) -> String {
-        let mut out = format!("{:>8} {:>10}  PREFIX\n", "SIZE", "KEYS");
+        let mut out = line(HEAD.map(str::to_uppercase), "PREFIX");
         self.draw(&mut out, 0, 0, ["", ""]);
         out
     }
 
     /// Leaves out the first `known` bytes of the name. The margins are for this folder, and for those in it.
     fn draw(&self, out: &mut String, at: usize, known: usize, [margin, below]: [&str; 2]) {
-        let line = |size: Size, name: String| format!("{:>8} {:>10}  {name}\n", human_bytes(size.bytes), size.keys);
-        let size = |at: &usize| Size { keys: self.folders[*at].keys, bytes: self.folders[*at].bytes };
+        let size = |at: &usize| figures(&self.folders[*at]);
         let (prefix, inner) = (&self.folders[at].prefix, &self.inner[at]);
         let name = if prefix.is_empty() { "(all keys)".to_owned() } else { printable(&prefix[known..]) };
         let resource = folders::resource(prefix).filter(|resource| !name.ends_with(&format!("{resource}/")));
-        *out += &line(
-            size(&at),
-            format!("{margin}{name}{}", resource.map(|name| format!("  ({name})")).unwrap_or_default()),
-        );
-        let rest = size(&at) - inner.iter().map(size).sum();
+        let resource = resource.map(|name| format!("  ({name})")).unwrap_or_default();
+        *out += &line(cells(size(&at)), &format!("{margin}{name}{resource}"));
+        let less = |rest: [u64; 5], part: [u64; 5]| std::array::from_fn(|nth| rest[nth].saturating_sub(part[nth]));
+        let rest = inner.iter().map(size).fold(size(&at), less);
         for next in inner {
             let marks =
-                if Some(next) == inner.last() && rest.keys == 0 { ["└─ ", "   "] } else { ["├─ ", "│  "] };
+                if Some(next) == inner.last() && rest[0] == 0 { ["└─ ", "   "] } else { ["├─ ", "│  "] };
             let [own, further] = marks.map(|mark| format!("{below}{mark}"));
             self.draw(out, *next, prefix.len(), [&own, &further]);
         }
-        if !inner.is_empty() && rest.keys > 0 {
-            *out += &line(rest, format!("{below}└─ (others)"));
+        if !inner.is_empty() && rest[0] > 0 {
+            *out += &line(cells(rest), &format!("{below}└─ (others)"));
         }
     }
 }

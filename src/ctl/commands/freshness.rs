@@ -7,9 +7,9 @@
 use futures_util::future::join_all;
 use lockstep_proto::etcdserverpb::StatusResponse;
 
-use super::recover::probe;
 use super::replicas;
 use crate::client::{Client, Log, Settings};
+use crate::survey::probe;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Freshness {

@@ -1,13 +1,24 @@
 //! `get`: reads a key, a range or a prefix. Flags choose the revision, and sort, limit or count the results.
 
-use lockstep_proto::etcdserverpb::RangeRequest;
-use lockstep_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use std::io::IsTerminal;
 
+use bytes::Bytes;
+use lockstep_core::member::apply::range::range;
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{RangeOptions, Read};
+use lockstep_host::golang::quote;
+use lockstep_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use lockstep_proto::etcdserverpb::{RangeRequest, RangeResponse};
+
+use super::archive::{IDENTITY, INSTANCE, TIMELINE};
+use super::snapshot::{ANY_DIGEST, failed};
+use super::undo::reader::{Reader, SOURCE};
 use super::widen;
-use crate::client::Client;
 use crate::flags::{Flag, Flags, Kind, flag};
-use crate::printer::Format;
+use crate::printer::{Format, Printer};
 use crate::{Context, Failure, code};
+
+const PAGE_KEYS: usize = 500;
 
 pub static FLAGS: &[Flag] = &[
     flag("consistency", Kind::Text, "l", "linearizable (l) or serializable (s) read"),
@@ -25,12 +36,29 @@ pub static FLAGS: &[Flag] = &[
     flag("min-mod-rev", Kind::Int, "0", "leave out keys modified before this revision"),
     flag("max-mod-rev", Kind::Int, "0", "leave out keys modified after this revision"),
     flag("stream", Kind::Bool, "false", "receive the result in chunks"),
+    SOURCE,
+    ANY_DIGEST,
+    IDENTITY,
+    INSTANCE,
+    TIMELINE,
 ];
 
 pub fn run(context: &mut Context) -> Result<(), Failure> {
     let request = request(&context.flags)?;
-    let client = Client::open(context)?;
-    let response = if context.flags.bool("stream") { client.range_stream(request)? } else { client.range(request)? };
+    match Reader::open(context, SOURCE.name)? {
+        Reader::Cluster(client) => {
+            let streams = context.flags.bool("stream");
+            let response = if streams { client.range_stream(request)? } else { client.range(request)? };
+            choose_output(context)?.range(&response)
+        }
+        Reader::Stored(stored) => {
+            let printer = choose_output(context)?;
+            stored.read(request.revision, |view| print_stored(printer, view, request))
+        }
+    }
+}
+
+fn choose_output(context: &mut Context) -> Result<&Printer, Failure> {
     let printer = &mut context.printer;
     if context.flags.bool("count-only") && printer.format != Format::Fields {
         return Err(Failure::new(code::BAD_ARGS, "--count-only is only for `--write-out=fields`"));
@@ -41,7 +69,40 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
         }
         printer.value_only = true;
     }
-    printer.range(&response)
+    Ok(printer)
+}
+
+/// Plain lists are printed in pages. On a terminal, keys and values with control characters are quoted.
+fn print_stored(printer: &Printer, view: &View, request: RangeRequest) -> Result<(), Failure> {
+    let print = |mut response: RangeResponse| {
+        let is_read_by_a_person = printer.format == Format::Simple && !printer.hex && std::io::stdout().is_terminal();
+        let texts = response.kvs.iter_mut().flat_map(|kv| [&mut kv.key, &mut kv.value]).filter(|_| is_read_by_a_person);
+        for text in texts {
+            if !str::from_utf8(text).is_ok_and(|it| it.chars().all(|c| !c.is_control() || c == '\n' || c == '\t')) {
+                *text = quote(text).into();
+            }
+        }
+        printer.range(&response)
+    };
+    let RangeRequest { mut key, range_end, revision, keys_only, serializable, .. } = request.clone();
+    let plain = RangeRequest {
+        key: key.clone(),
+        range_end: range_end.clone(),
+        revision,
+        keys_only,
+        serializable,
+        ..Default::default()
+    };
+    if printer.format != Format::Simple || request != plain || range_end.is_empty() {
+        return print(range(view, &request).map_err(failed)?);
+    }
+    loop {
+        let options = RangeOptions { rev: revision, limit: PAGE_KEYS, ..RangeOptions::default() };
+        let Some(last) = view.heads(&key, &range_end, options).map_err(failed)?.kvs.pop() else { return Ok(()) };
+        let end = Bytes::from([&last.key[..], b"\0"].concat());
+        print(range(view, &RangeRequest { key, range_end: end.clone(), ..plain.clone() }).map_err(failed)?)?;
+        key = end;
+    }
 }
 
 /// Builds the request from flags and arguments.
@@ -65,7 +126,7 @@ pub fn request(flags: &Flags) -> Result<RangeRequest, Failure> {
         b"s" => true,
         b"l" => false,
         other => {
-            let text = format!("unknown consistency flag {}", lockstep_host::golang::quote(other));
+            let text = format!("unknown consistency flag {}", quote(other));
             return Err(Failure::new(code::BAD_FEATURE, text));
         }
     };

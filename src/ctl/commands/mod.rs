@@ -41,7 +41,7 @@ mod pki_member;
 pub mod put;
 pub(crate) mod recover;
 pub(crate) mod replace;
-mod replicas;
+pub(crate) mod replicas;
 pub mod role;
 pub(crate) mod salvage;
 pub mod snapshot;

@@ -10,18 +10,18 @@ use crate::Failure;
 use crate::client::{Client, block_on};
 
 /// Follows the other settings of a new replica.
-pub(super) const SETTING: &str = "ETCD_REPLICA=\"true\"\n";
+pub(crate) const SETTING: &str = "ETCD_REPLICA=\"true\"\n";
 
 /// An etcd and an earlier release know of none.
 #[derive(Default)]
-pub(super) struct Replicas {
+pub(crate) struct Replicas {
     pub ids: Vec<u64>,
     /// They do not count against `--max-learners`.
     pub are_exempt: bool,
 }
 
 /// Needs no quorum.
-pub(super) async fn list(client: &Client, deadline: Instant) -> Result<(MemberListResponse, Replicas), String> {
+pub(crate) async fn list(client: &Client, deadline: Instant) -> Result<(MemberListResponse, Replicas), String> {
     let ask = async |channel, request| {
         let response = cluster(channel).member_list(request).await?;
         let text = |name: &str| response.metadata().get(name).and_then(|it| it.to_str().ok()).unwrap_or_default();
@@ -33,7 +33,7 @@ pub(super) async fn list(client: &Client, deadline: Instant) -> Result<(MemberLi
 }
 
 /// An etcd and an earlier release add an ordinary learner, whose role is known from its first start on.
-pub(super) fn add(client: &Client, peer_ur_ls: Vec<String>) -> Result<MemberAddResponse, Failure> {
+pub(crate) fn add(client: &Client, peer_ur_ls: Vec<String>) -> Result<MemberAddResponse, Failure> {
     let send = async |channel, request| {
         let mut request = tonic::Request::new(request);
         request.metadata_mut().insert("lockstep-replica", MetadataValue::from_static("true"));

@@ -45,6 +45,7 @@ pub(super) struct Asked<'a> {
     /// Set if the request must wait for the rate of its tenant.
     pace: Option<Box<Pacing>>,
     first_key: Option<Bytes>,
+    put_bytes: u64,
     /// Of the request and its answer.
     bytes: AtomicU64,
     /// How long the answer took, once it exists.
@@ -91,7 +92,7 @@ impl<'a> Asked<'a> {
         source: &impl Source,
         command: Option<Command<'_>>,
     ) -> Asked<'a> {
-        let Demand { first_key, puts, accesses } = Demand::of(command);
+        let Demand { first_key, puts, put_bytes, accesses } = Demand::of(command);
         let first_key = first_key.cloned();
         let began = Instant::now();
         // A lock that has entered its queue must be able to wait in it, and to leave it.
@@ -105,7 +106,7 @@ impl<'a> Asked<'a> {
         let (flow, pace) = node.flow(&caller, source.account(), command, limit);
         let (pace, account) = (pace.flatten(), source.account().cloned());
         let (reading, bytes, took_us) = Default::default();
-        Asked { telemetry, caller, method, began, reading, account, flow, pace, first_key, bytes, took_us }
+        Asked { telemetry, caller, method, began, reading, account, flow, pace, first_key, put_bytes, bytes, took_us }
     }
 
     /// The wait is not counted as the request's time: it is no load, and does not make the request slow.
@@ -410,7 +411,7 @@ impl Drop for Asked<'_> {
         self.telemetry.load.count(
             self.who(),
             self.first_key.as_deref(),
-            Load { requests: 1, bytes, time_us, watch_events: 0 },
+            Load { requests: 1, bytes, time_us, written_bytes: self.put_bytes, ..Load::default() },
         );
     }
 }

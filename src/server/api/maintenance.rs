@@ -9,6 +9,7 @@ use lockstep_core::member::apply::Response as Applied;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::mvcc::read::{Error as StoreError, Read};
 use lockstep_core::mvcc::{View, read_newest};
+use lockstep_host::report::Code;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest, maintenance_server};
 use tonic::{Request, Response, Status};
@@ -67,17 +68,16 @@ impl maintenance_server::Maintenance for Maintenance {
         // The text that Go prints for an `AlarmMember`.
         errors.extend(raised.iter().map(|a| format!("memberID:{} alarm:{}", a.member_id, a.alarm().as_str_name())));
         if self.node.upkeep.has_lost_files() {
-            // `lockstepctl` looks for the end of this text.
-            errors.push("lockstep: files were deleted or replaced, so this member's store is damaged".to_owned());
+            errors.push(Code::FilesLost.status_error().to_owned());
         }
         if self.node.space.disk().is_lacking() {
-            errors.push("lockstep: this member's disk is full".to_owned());
+            errors.push(Code::DiskFull.status_error().to_owned());
         }
         if let Some(reason) = self.node.lifecycle.diverted() {
             errors.push(format!("lockstep: this member sends its clients away: {reason}"));
         }
         if view.known_damage() > 0 {
-            errors.push("lockstep: a part of this member's store is damaged".to_owned());
+            errors.push(Code::DamagedRows.status_error().to_owned());
         }
         Ok(with_version(pb::StatusResponse {
             header: self.node.header(view.rev()),

@@ -152,7 +152,9 @@ impl<S> WatchStream<S> {
 
     /// Charges the memory of the watches and of their events to a client's connection.
     pub(crate) fn charged_to(mut self, account: Option<Account>) -> WatchStream<S> {
-        account.iter().for_each(|account| self.watching.set_account(self.id, account.clone()));
+        account
+            .iter()
+            .for_each(|account| self.watching.set_account(self.id, self.rights.caller.clone(), account.clone()));
         self.watches = WatchMemory::new(account);
         self
     }

@@ -1,77 +1,14 @@
 //! What a member tells about itself in both `/status.json` and `/lockstep/recovery`, for `lockstepctl doctor`.
 
+use lockstep_core::member::life_cycle::recovery::{Facts, Settings, Stranger};
 use lockstep_core::member::membership::history::History;
 use lockstep_core::member::membership::replica;
 use lockstep_core::member::repair::check_access;
 use lockstep_host::os::memory;
 use lockstep_host::text::time::unix_ms;
-use serde::Serialize;
 
-use crate::node::upkeep::Settings;
 use crate::node::{Clearance, Node};
 use crate::peer::Transport;
-
-#[derive(Clone, Default, Serialize)]
-pub(crate) struct Facts {
-    #[serde(flatten)]
-    pub settings: Settings,
-    pub history: Option<String>,
-    pub history_began: &'static str,
-    pub strangers: Vec<Stranger>,
-    pub db_size_bytes: u64,
-    pub disk_free_bytes: Option<u64>,
-    pub log_disk_free_bytes: Option<u64>,
-    pub heap_bytes: Option<u64>,
-    pub memory_limit_bytes: Option<u64>,
-    pub files_lost: Option<String>,
-    pub are_files_replaced: bool,
-    pub store_damage: Option<String>,
-    pub store_verified_age_ms: Option<u64>,
-    pub log_damage: Option<String>,
-    pub log_verified_age_ms: Option<u64>,
-    pub repair_age_ms: Option<u64>,
-    pub repairs_refused: Option<&'static str>,
-}
-
-/// A peer with another history.
-#[derive(Clone, Serialize)]
-pub(crate) struct Stranger {
-    pub member_id: String,
-    pub history: String,
-}
-
-impl Facts {
-    /// Waits for no disk.
-    pub(crate) fn of(node: &Node, transport: &Transport, settings: &Settings) -> Facts {
-        let seen = node.upkeep.seen();
-        let stranger =
-            |(id, history): (u64, History)| Stranger { member_id: format!("{id:x}"), history: history.to_string() };
-        let repaired_s = Some(node.telemetry.last_repair_unix_s()).filter(|unix_s| *unix_s > 0);
-        Facts {
-            settings: settings.clone(),
-            strangers: transport.strangers().into_iter().map(stranger).collect(),
-            db_size_bytes: node.newest(Clearance::MEMBER).size_bytes(),
-            disk_free_bytes: seen.free_bytes[0],
-            log_disk_free_bytes: seen.free_bytes[1],
-            heap_bytes: memory::heap_bytes(),
-            memory_limit_bytes: memory::limit_bytes(),
-            files_lost: seen.files_lost,
-            are_files_replaced: seen.are_files_replaced,
-            store_damage: seen.store_damage,
-            store_verified_age_ms: seen.store_verified.map(|began| began.elapsed().as_millis() as u64),
-            log_damage: seen.log_damage,
-            log_verified_age_ms: Some(seen.log_verified.elapsed().as_millis() as u64),
-            repair_age_ms: repaired_s.map(|unix_s| unix_ms().saturating_sub(unix_s.saturating_mul(1_000))),
-            repairs_refused: check_access(node.auth().is_enabled(), settings.demands_certificates).err(),
-            ..Facts::of_history(node.membership().history())
-        }
-    }
-
-    pub(crate) fn of_history(history: History) -> Facts {
-        let text = (!history.is_unknown()).then(|| history.to_string());
-        Facts { history: text, history_began: history.beginning(), ..Facts::default() }
-    }
-}
 
 /// Only the leader knows how far the others are. Any other member knows how far the leader was at its last heartbeat.
 pub(crate) fn lag_entries(node: &Node, id: u64, is_reachable: bool) -> Option<u64> {
@@ -86,5 +23,31 @@ pub(crate) fn lag_entries(node: &Node, id: u64, is_reachable: bool) -> Option<u6
         }
         Some((matched, last)) => Some(last.saturating_sub(matched)),
         None => (id == node.member_id && raft.leader != 0).then(|| newest.saturating_sub(raft.applied)),
+    }
+}
+
+/// Waits for no disk.
+pub(crate) fn facts(node: &Node, transport: &Transport, settings: &Settings) -> Facts {
+    let seen = node.upkeep.seen();
+    let stranger =
+        |(id, history): (u64, History)| Stranger { member_id: format!("{id:x}"), history: history.to_string() };
+    let repaired_s = Some(node.telemetry.last_repair_unix_s()).filter(|unix_s| *unix_s > 0);
+    Facts {
+        settings: settings.clone(),
+        strangers: transport.strangers().into_iter().map(stranger).collect(),
+        db_size_bytes: node.newest(Clearance::MEMBER).size_bytes(),
+        disk_free_bytes: seen.free_bytes[0],
+        log_disk_free_bytes: seen.free_bytes[1],
+        heap_bytes: memory::heap_bytes(),
+        memory_limit_bytes: memory::limit_bytes(),
+        files_lost: seen.files_lost,
+        are_files_replaced: seen.are_files_replaced,
+        store_damage: seen.store_damage,
+        store_verified_age_ms: seen.store_verified.map(|began| began.elapsed().as_millis() as u64),
+        log_damage: seen.log_damage,
+        log_verified_age_ms: Some(seen.log_verified.elapsed().as_millis() as u64),
+        repair_age_ms: repaired_s.map(|unix_s| unix_ms().saturating_sub(unix_s.saturating_mul(1_000))),
+        repairs_refused: check_access(node.auth().is_enabled(), settings.demands_certificates).err().map(str::to_owned),
+        ..Facts::of_history(node.membership().history())
     }
 }

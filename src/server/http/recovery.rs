@@ -19,27 +19,26 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use lockstep_core::member::boot;
-use lockstep_core::member::membership::{Member, Membership, replica};
 use lockstep_core::member::repair::with_doctor;
 use lockstep_core::member::skip;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::wal;
 use lockstep_host::text::time;
 use lockstep_proto::etcdserverpb::AlarmType;
-use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tracing::warn;
 
 use super::access::root_only;
-use super::facts::Facts;
+use super::facts::facts;
 use super::query_values;
 use crate::auth::caller::ClientAt;
 use crate::node::upkeep::Settings;
 use crate::node::{Clearance, Node};
 use crate::peer::Transport;
 use crate::pool::blocking::run_blocking;
+use lockstep_core::member::life_cycle::recovery::Page;
 
 pub(crate) const PATH: &str = "/lockstep/recovery";
 /// For a step that needs a quorum. `lockstepctl` waits 3 s for the page.
@@ -57,47 +56,6 @@ pub(crate) struct Recovery {
     pub archive_settings: BTreeMap<String, String>,
     /// The end of the log that was last searched for this member's removal, and the result.
     pub searched: Mutex<((u64, u64), bool)>,
-}
-
-/// Earlier releases of `lockstepctl` need all fields up to `members`, so what is withheld is zero or empty.
-#[derive(Default, Serialize)]
-pub(crate) struct Page<'a> {
-    pub cluster_id: String,
-    pub member_id: String,
-    pub has_leader: bool,
-    pub last_term: u64,
-    pub last_index: u64,
-    pub revision: i64,
-    pub idle_ms: u64,
-    pub members: Vec<Value>,
-    pub version: u64,
-    pub is_corrupt: bool,
-    /// The log removes this member, so it cannot become a cluster of its own.
-    pub is_leaving: bool,
-    /// The member's history is new, and has not skipped the revisions of the former one yet.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub plans_skip: bool,
-    /// The one verification for clients other than `root` has ended, so asking again is pointless.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub verifies_no_more: bool,
-    /// Only for `root`.
-    pub archive: Option<&'a BTreeMap<String, String>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub waiting: Option<Value>,
-    /// With a leader, only for `root`.
-    #[serde(flatten)]
-    pub facts: Option<Facts>,
-}
-
-impl Page<'_> {
-    pub(crate) fn of(cluster_id: u64, member_id: u64) -> Self {
-        Page {
-            cluster_id: format!("{cluster_id:x}"),
-            member_id: format!("{member_id:x}"),
-            version: 1,
-            ..Page::default()
-        }
-    }
 }
 
 impl Recovery {
@@ -165,7 +123,7 @@ async fn describe(State(recovery): State<Arc<Recovery>>, request: Parts) -> Resp
     });
     let last = last.await;
     let (view, membership) = (node.newest(Clearance::MEMBER), node.membership());
-    let facts = Facts::of(node, &recovery.transport, &recovery.settings);
+    let facts = facts(node, &recovery.transport, &recovery.settings);
     let (last_term, last_index) = match last {
         Ok((Some(term), index)) => (term, index),
         // After a snapshot, the log is empty.
@@ -187,14 +145,13 @@ async fn describe(State(recovery): State<Arc<Recovery>>, request: Parts) -> Resp
         last_index,
         revision: view.rev(),
         idle_ms: applied_ms.map_or(0, |applied_ms| time::unix_ms().saturating_sub(applied_ms)),
-        members: members(&membership),
         is_corrupt: has_alarm || view.known_damage() > 0 || node.upkeep.prevents_restart(),
         is_leaving,
         plans_skip: skip::is_planned(&view),
         verifies_no_more,
-        facts: shows_facts.then_some(facts),
-        archive: (is_root && !node.cannot_tell_root()).then_some(&recovery.archive_settings),
-        ..public
+        facts: if shows_facts { facts } else { Default::default() },
+        archive: (is_root && !node.cannot_tell_root()).then(|| recovery.archive_settings.clone()),
+        ..public.with_members(&membership)
     })
     .into_response()
 }
@@ -230,20 +187,6 @@ async fn order(State(recovery): State<Arc<Recovery>>, RawQuery(query): RawQuery)
         None => return refuse(StatusCode::BAD_REQUEST, "the order must be bump=NUMBER or leave"),
     }
     Json(json!({})).into_response()
-}
-
-pub(crate) fn members(membership: &Membership) -> Vec<Value> {
-    let member = |member: &Member| {
-        json!({
-            "id": format!("{:x}", member.id),
-            "name": member.shown(),
-            "is_learner": member.is_learner,
-            "is_replica": replica::is_replica(membership, member.id),
-            "client_urls": member.client_urls,
-            "peer_urls": member.peer_urls,
-        })
-    };
-    membership.members().map(member).collect()
 }
 
 pub(crate) fn refuse(status: StatusCode, text: &str) -> Response {

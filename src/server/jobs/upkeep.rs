@@ -3,7 +3,6 @@
 //! A member whose files are lost refuses writes and acknowledges no entries. It exits only when the others have
 //! committed an entry that it lacks. Until then, its open files may be the last copy, and a snapshot can be taken.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,6 +13,7 @@ use tracing::{error, info, warn};
 
 use crate::node::Node;
 use crate::node::threads::Fatal;
+use crate::node::upkeep::free_bytes_of;
 use crate::node::upkeep::{Seen, Settings};
 use crate::peer::Transport;
 use crate::pool::beat;
@@ -27,7 +27,7 @@ const LEADERLESS_WARNING: Duration = Duration::from_secs(15);
 
 /// Runs until the member stops.
 pub(crate) async fn run(node: Arc<Node>, settings: Arc<Settings>, transport: Transport, log: wal::Reader, exit: Fatal) {
-    let mut note = Note::new(Path::new(&settings.data_dir));
+    let mut note = Note::new(&settings.data_dir.clone().unwrap_or_default());
     let (mut was_lost, mut led, mut warning) = (None, Instant::now(), LEADERLESS_WARNING);
     // The last look that has found the files. A peer that connects brings about a look.
     let mut found_at = led;
@@ -38,7 +38,7 @@ pub(crate) async fn run(node: Arc<Node>, settings: Arc<Settings>, transport: Tra
             if !own.upkeep.has_lost_files() {
                 note.update(&own.telemetry);
             }
-            (settings.free_bytes(), note)
+            (free_bytes_of(&settings), note)
         });
         let Ok((free_bytes, returned)) = look.await else { return };
         note = returned;

@@ -1,18 +1,18 @@
 //! What the jobs `upkeep`, `scrub` and `log_scrub` have last seen, and how a page has them look again.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use lockstep_core::member::boot::{SNAP_DIR, STORE_PATH, WAL_DIR};
+pub(crate) use lockstep_core::member::life_cycle::recovery::Settings;
 use lockstep_core::member::repair::DOCTOR;
 use lockstep_host::os::disk::free_bytes;
 use lockstep_host::os::names::Names;
 use lockstep_proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use parking_lot::Mutex;
-use serde::Serialize;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
@@ -57,33 +57,6 @@ pub(crate) struct Rounds {
     asked: Notify,
     /// When the last complete round began.
     began: watch::Sender<Option<Instant>>,
-}
-
-/// What does not change while the process runs. Paths are absolute.
-#[derive(Clone, Default, Serialize)]
-pub(crate) struct Settings {
-    pub name: String,
-    pub peer_urls: Vec<String>,
-    pub initial_cluster: String,
-    pub data_dir: String,
-    pub wal_dir: Option<String>,
-    pub pid: u32,
-    pub max_learners: u64,
-    pub auto_repair: bool,
-    pub auto_rejoin: bool,
-    pub replica: bool,
-    pub force_new_cluster: bool,
-    #[serde(skip)]
-    pub demands_certificates: bool,
-}
-
-impl Settings {
-    /// On the disks of the store and of the log, whose directories may be mount points, or missing. Blocks.
-    pub(crate) fn free_bytes(&self) -> [Option<u64>; 2] {
-        let root = Path::new(&self.data_dir);
-        let dirs = [root.join(SNAP_DIR), self.wal_dir.as_ref().map_or_else(|| root.join(WAL_DIR), PathBuf::from)];
-        dirs.map(|dir| free_bytes(dir.ancestors().find(|dir| dir.exists())?).ok())
-    }
 }
 
 impl Upkeep {
@@ -226,4 +199,11 @@ impl Node {
     pub(crate) fn propose_nothing(&self) {
         self.propose_and_forget(InternalRaftRequest { alarm: Some(AlarmRequest::default()), ..Default::default() });
     }
+}
+
+/// On the disks of the store and of the log, whose directories may be mount points, or missing. Blocks.
+pub(crate) fn free_bytes_of(settings: &Settings) -> [Option<u64>; 2] {
+    let root = settings.data_dir.clone().unwrap_or_default();
+    let dirs = [root.join(SNAP_DIR), settings.wal_dir.clone().unwrap_or_else(|| root.join(WAL_DIR))];
+    dirs.map(|dir| free_bytes(dir.ancestors().find(|dir| dir.exists())?).ok())
 }

@@ -21,18 +21,22 @@ use lockstep_core::member::watch::{
 };
 use lockstep_core::ports::clock::{Clock, Instant};
 use lockstep_proto::etcdserverpb::WatchRequest;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::Clearance;
 use super::registry::{MAX_REGISTRIES, Registry};
 use super::threads::{Fatal, RealClock, spawn_task};
+use crate::auth::caller::Caller;
 use crate::connection::limits::Account;
 use crate::node::Node;
 use crate::pool::workers::Workers;
+use crate::telemetry::Who;
 
 /// After so many views, the thread's connections get a turn to send the events.
 const VIEWS_IN_TURN: usize = 64;
+/// A report holds up a thread for so many of its streams at a time.
+const STREAMS_IN_TURN: usize = 256;
 
 /// The watch streams of one thread.
 pub(crate) struct Watching {
@@ -92,6 +96,8 @@ struct Outbox {
     wants_leader: Option<Instant>,
     /// The number of events in `responses`.
     events: u64,
+    /// `None` for a caller in this process.
+    client: Option<(Caller, Account)>,
 }
 
 /// The result of [`Watching::take`].
@@ -203,8 +209,10 @@ impl Watching {
     }
 
     /// See [`Watchers::set_account`].
-    pub(crate) fn set_account(&self, stream: StreamId, account: Account) {
-        self.state.lock().subscriber.set_account(stream, Arc::new(account));
+    pub(crate) fn set_account(&self, stream: StreamId, caller: Caller, account: Account) {
+        let mut state = self.state.lock();
+        state.streams.outboxes.entry(stream).and_modify(|outbox| outbox.client = Some((caller, account.clone())));
+        state.subscriber.set_account(stream, Arc::new(account));
     }
 
     /// Refuses a client's request to create a watcher. The client receives `error` in the order of its requests,
@@ -370,6 +378,22 @@ impl Node {
     pub(crate) fn watching(&self) -> &Arc<Watching> {
         let here = Registry::here().map_or(0, |registry| registry.number());
         self.views.watching().get(here.saturating_sub(1)).unwrap_or(&self.views.watching()[0])
+    }
+
+    /// Calls `f` with each watch stream of a client: its identity, its client and its counters. `f` must be quick.
+    pub(crate) fn for_each_watch_stream(&self, mut f: impl FnMut((usize, StreamId), Who<'_>, Totals)) {
+        for watching in self.views.watching() {
+            let streams = Vec::from_iter(watching.state.lock().streams.outboxes.keys().copied());
+            for some in streams.chunks(STREAMS_IN_TURN) {
+                let state = watching.state.lock();
+                for (id, (caller, account)) in
+                    some.iter().filter_map(|id| Some((*id, state.streams.outboxes.get(id)?.client.as_ref()?)))
+                {
+                    f((watching.number, id), caller.who(Some(account)), state.subscriber.watchers().totals_of(id));
+                }
+                MutexGuard::unlock_fair(state);
+            }
+        }
     }
 
     /// The sum of the counters of all threads.

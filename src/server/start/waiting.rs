@@ -20,12 +20,12 @@ use tokio::time::{sleep, timeout};
 use tracing::info;
 
 use super::advice::Advice;
-use crate::http::facts::Facts;
-use crate::http::recovery::{self, Page};
+use crate::http::recovery;
 use crate::http::{self, health};
-use crate::node::upkeep::Settings;
+use crate::node::upkeep::{Settings, free_bytes_of};
 use crate::pool::blocking::run_blocking;
 use crate::telemetry::metrics::Metrics;
+use lockstep_core::member::life_cycle::recovery::{Facts, Page};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// For each of two reads of the disk. `lockstepctl` waits 3 s for the page.
@@ -139,7 +139,7 @@ async fn metrics(State(pages): State<Pages>) -> Response {
 async fn describe(State(pages): State<Pages>) -> Response {
     let _ = timeout(READ_LIMIT, pages.known.subscribe().wait_for(|known| known.is_read)).await;
     let settings = pages.settings.clone();
-    let free = timeout(READ_LIMIT, run_blocking(move || settings.free_bytes())).await;
+    let free = timeout(READ_LIMIT, run_blocking(move || free_bytes_of(&settings))).await;
     let [disk_free_bytes, log_disk_free_bytes] = free.ok().and_then(Result::ok).unwrap_or_default();
     let known = pages.known.borrow().clone();
     let Known { waiting: Waiting { kind, .. }, remains, .. } = &known;
@@ -155,11 +155,10 @@ async fn describe(State(pages): State<Pages>) -> Response {
         last_term: remains.last_term,
         last_index: remains.last_index,
         revision: remains.revision,
-        members: recovery::members(&remains.membership),
         is_corrupt: *kind != Obstacle::Empty,
-        waiting: Some(json!(Waiting { reason, ..known.waiting.clone() })),
-        facts: Some(facts),
-        ..Page::of(remains.cluster_id, remains.member_id)
+        waiting: Some(Waiting { reason, ..known.waiting.clone() }),
+        facts,
+        ..Page::of(remains.cluster_id, remains.member_id).with_members(&remains.membership)
     };
     (StatusCode::SERVICE_UNAVAILABLE, Json(page)).into_response()
 }

@@ -33,7 +33,7 @@ use axum::routing::any;
 use parking_lot::Mutex;
 
 use self::latencies::Latencies;
-use self::report::Report;
+use self::report::report;
 use crate::http::only;
 use crate::jobs::archive::Archiving;
 use crate::jobs::backups::Backups;
@@ -49,6 +49,7 @@ pub(crate) struct Status {
     archive: Option<Arc<Archiving>>,
     latencies: Latencies,
     largest: Arc<callers::Largest>,
+    laggards: callers::Laggards,
     /// The leader's id, or 0, and since when.
     leader: Mutex<(u64, Instant)>,
 }
@@ -72,11 +73,12 @@ impl Status {
             archive,
             latencies,
             largest: Arc::default(),
+            laggards: callers::Laggards::default(),
             leader: Mutex::new((0, now)),
         }
     }
 
-    /// Follows the leader and the latencies, until the member stops.
+    /// Follows the leader, the latencies and slow watchers, until the member stops.
     pub(crate) async fn run(self: Arc<Status>) {
         let (mut leader, mut stopping) = (self.node.watch_leader(), self.node.watch_stopping());
         let first = tokio::time::Instant::now() + latencies::INTERVAL;
@@ -88,7 +90,10 @@ impl Status {
             tokio::select! {
                 _ = stopping.wait_for(|stopping| *stopping) => return,
                 _ = leader.changed() => {}
-                _ = intervals.tick() => self.latencies.tick(&self.node.telemetry.metrics),
+                _ = intervals.tick() => {
+                    self.latencies.tick(&self.node.telemetry.metrics);
+                    self.laggards.look(&self.node);
+                }
             }
         }
     }
@@ -117,7 +122,7 @@ async fn page(State(status): State<Arc<Status>>, request: Request) -> Response {
     if let Err(refused) = only(Method::GET, request.method()) {
         return *refused;
     }
-    let mut response = answer("text/html; charset=utf-8", page::html(&Report::of(&status).await));
+    let mut response = answer("text/html; charset=utf-8", page::html(&report(&status).await));
     let policy = HeaderValue::from_str(&page::POLICY).expect("a header value");
     response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, policy);
     response.headers_mut().insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
@@ -128,7 +133,7 @@ async fn json(State(status): State<Arc<Status>>, request: Request) -> Response {
     if let Err(refused) = only(Method::GET, request.method()) {
         return *refused;
     }
-    let report = serde_json::to_string(&Report::of(&status).await).expect("texts and numbers");
+    let report = serde_json::to_string(&report(&status).await).expect("texts and numbers");
     answer("application/json", report + "\n")
 }
 

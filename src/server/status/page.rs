@@ -4,12 +4,13 @@ use std::sync::LazyLock;
 
 use lockstep_core::base64;
 use lockstep_host::golang::{human_bytes, printable};
+use lockstep_host::report::{ArchiveReport, BackupReport, LatencyReport, Listed, Report, Severity};
 use sha2::{Digest, Sha256};
 
+use super::callers;
 use super::chart::{Chart, ms};
 use super::html::Html;
-use super::problems::{Severity, shown, span};
-use super::report::{ArchiveReport, BackupReport, LatencyReport, MemberReport, Report};
+use super::problems::span;
 
 const STYLE: &str = include_str!("style.css");
 
@@ -47,9 +48,9 @@ pub(super) fn html(report: &Report) -> String {
     backups(&mut html, report.backups.as_ref());
     archive(&mut html, report.archive.as_ref());
     html.raw("</div>");
-    report.callers.draw(&mut html);
+    callers::draw(&report.callers, &mut html);
     slow_requests(&mut html, report);
-    html.raw("</main><footer>Lockstep ").text(report.version).raw(" · cluster ").text(&report.cluster_id);
+    html.raw("</main><footer>Lockstep ").text(lockstep_core::VERSION).raw(" · cluster ").text(&report.cluster_id);
     html.raw(" · term ").text(report.raft_term).raw(" · log entry ").text(report.applied_index);
     html.raw(" · <a href=\"status.json\">JSON</a></footer></body></html>\n");
     html.finish()
@@ -58,7 +59,7 @@ pub(super) fn html(report: &Report) -> String {
 fn leader(html: &mut Html, report: &Report) {
     let age = span(report.leader_age_ms);
     match (report.leader(), &report.leader_id) {
-        (Some(leader), _) => html.raw("Leader: <bdi>").text(shown(leader)).raw("</bdi>, for ").text(age).raw("."),
+        (Some(leader), _) => html.raw("Leader: <bdi>").text(leader.name()).raw("</bdi>, for ").text(age).raw("."),
         // A member that has just joined does not know the others yet.
         (None, Some(id)) => html.raw("Leader: ").text(id).raw(", for ").text(age).raw("."),
         (None, None) => html.raw("There has been no leader for ").text(age).raw("."),
@@ -82,11 +83,11 @@ fn members(html: &mut Html, report: &Report) {
     html.raw("<th class=\"number\">Entries behind</th></tr></thead><tbody>");
     for member in &report.members {
         let is_local = member.id == report.member_id;
-        let role = if member.is_replica { "replica" } else { member.role };
+        let role = if member.is_replica { "replica" } else { &member.role };
         html.raw("<tr><td><bdi>");
         match page_of(member).filter(|_| !is_local) {
-            Some(url) => html.raw("<a href=\"").text(url).raw("/status\">").text(shown(member)).raw("</a>"),
-            None => html.text(shown(member)),
+            Some(url) => html.raw("<a href=\"").text(url).raw("/status\">").text(member.name()).raw("</a>"),
+            None => html.text(member.name()),
         };
         html.raw("</bdi><small>").text(&member.id).raw("</small></td><td>").text(role).raw("</td><td>");
         match member.unreachable_ms {
@@ -94,7 +95,7 @@ fn members(html: &mut Html, report: &Report) {
             _ if let Some(via) = &member.relayed_by => {
                 html.raw("<strong>only through</strong> <bdi>").text(via).raw("</bdi>")
             }
-            _ if member.is_reachable => html.raw("reachable"),
+            _ if member.is_reachable == Some(true) => html.raw("reachable"),
             Some(age) => html.raw("<strong>unreachable</strong> for ").text(span(age)),
             None => html.raw("<strong>unreachable</strong>"),
         };
@@ -108,14 +109,14 @@ fn members(html: &mut Html, report: &Report) {
     html.raw("</tbody></table>");
     let is_told_by_other = report.leader_id.as_ref().is_some_and(|leader| *leader != report.member_id);
     if let Some(leader) = report.leader().filter(|_| is_told_by_other) {
-        html.raw("<p class=\"dim\">Only the leader, <bdi>").text(shown(leader));
+        html.raw("<p class=\"dim\">Only the leader, <bdi>").text(leader.name());
         html.raw("</bdi>, knows how far the others are behind.</p>");
     }
     html.raw("</section>");
 }
 
 /// The member's own page, if a browser can open it.
-fn page_of(member: &MemberReport) -> Option<&str> {
+fn page_of(member: &Listed) -> Option<&str> {
     let is_web = |url: &&String| url.starts_with("http://") || url.starts_with("https://");
     member.client_urls.iter().find(is_web).map(|url| url.trim_end_matches('/'))
 }
@@ -159,7 +160,7 @@ fn storage(html: &mut Html, report: &Report) {
         html.raw("No alarm");
     }
     for (at, alarm) in report.alarms.iter().enumerate() {
-        html.raw(if at == 0 { "" } else { ", " }).raw("<strong>").text(alarm.alarm).raw("</strong> of <bdi>");
+        html.raw(if at == 0 { "" } else { ", " }).raw("<strong>").text(&alarm.alarm).raw("</strong> of <bdi>");
         html.text(&alarm.member_name).raw("</bdi>");
     }
     html.raw("</p></section>");
@@ -209,7 +210,7 @@ fn slow_requests(html: &mut Html, report: &Report) {
     html.raw("<ol class=\"slow\">");
     for slow in &report.slow_requests {
         html.raw("<li><span>").text(clock(&slow.time)).raw("</span> <b>").text(ms(slow.took_ms)).raw("</b> <span>");
-        html.text(slow.stage).raw("</span> <code>").text(&slow.method).raw(" ").text(&slow.request).raw("</code>");
+        html.text(&slow.stage).raw("</span> <code>").text(&slow.method).raw(" ").text(&slow.request).raw("</code>");
         if !(slow.user.is_empty() && slow.address.is_empty()) {
             html.raw("<em>from <bdi>")
                 .text(printable(slow.user.as_bytes()))

@@ -2,27 +2,12 @@
 
 use std::time::Duration;
 
+use lockstep_core::member::raft::Lag;
 use lockstep_host::golang::human_bytes;
-use serde::Serialize;
+use lockstep_host::report::Severity::{Critical, Warning};
+use lockstep_host::report::{Code, Listed, Problem, Report, SlowWatcher};
 
-use super::report::{MemberReport, Report};
 use crate::telemetry::audit::Audit;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Severity {
-    Ok,
-    /// The cluster serves its clients, but needs attention.
-    Warning,
-    /// Some requests fail, or data may be damaged.
-    Critical,
-}
-
-#[derive(Clone, Debug, Serialize)]
-pub(super) struct Problem {
-    pub severity: Severity,
-    pub text: String,
-}
 
 const ADVICE: &str = "Run `lockstepctl doctor`.";
 /// The part of the quota from which on the page warns, as the log does.
@@ -36,117 +21,191 @@ const HIGH_ARCHIVE_LAG_MS: u64 = 5_000;
 const HIGH_ARCHIVE_AGE_MS: u64 = 300_000;
 
 /// `backup_interval` is that of scheduled backups, if there are any. The worst problems come first.
-pub(super) fn problems(report: &Report, audit: &Audit, backup_interval: Option<Duration>) -> Vec<Problem> {
+pub(super) fn problems(
+    report: &Report,
+    lag: Option<Lag>,
+    audit: &Audit,
+    backup_interval: Option<Duration>,
+) -> Vec<Problem> {
     let mut found = Vec::new();
-    let mut add = |severity, text| found.push(Problem { severity, text });
-    let voters: Vec<&MemberReport> = report.members.iter().filter(|member| member.role != "learner").collect();
-    let (needed, reached) = (voters.len() / 2 + 1, voters.iter().filter(|member| member.is_reachable).count());
+    let mut add = |severity, code, subject: &str, text| {
+        found.push(Problem { severity, code: Some(code), subject: subject.to_owned(), text });
+    };
+    let own = &*report.member_id;
+    let voters: Vec<&Listed> = report.members.iter().filter(|member| member.role != "learner").collect();
+    let (needed, reached) =
+        (voters.len() / 2 + 1, voters.iter().filter(|member| member.is_reachable == Some(true)).count());
     if report.leader_id.is_none() {
         let mut text = format!("No leader for {}: writes and linearizable reads fail.", span(report.leader_age_ms));
         if reached < needed {
             text +=
                 &format!(" This member reaches {reached} of {} voting members, and {needed} are needed.", voters.len());
         }
-        add(Severity::Critical, format!("{text} {ADVICE}"));
+        add(Critical, Code::NoLeader, "", format!("{text} {ADVICE}"));
     }
     for stranger in &report.facts.strangers {
-        let name =
-            report.members.iter().find(|member| member.id == stranger.member_id).map_or(&*stranger.member_id, shown);
-        let severity = if report.leader_id.is_some() { Severity::Warning } else { Severity::Critical };
-        add(severity, format!("{name} has another history, so nothing is replicated to or from it. {ADVICE}"));
+        let name = report
+            .members
+            .iter()
+            .find(|member| member.id == stranger.member_id)
+            .map_or(&*stranger.member_id, Listed::name);
+        let severity = if report.leader_id.is_some() { Warning } else { Critical };
+        add(
+            severity,
+            Code::OtherHistory,
+            &stranger.member_id,
+            format!("{name} has another history, so nothing is replicated to or from it. {ADVICE}"),
+        );
     }
     if let Some(lost) = &report.facts.files_lost {
         let risk = if report.facts.are_files_replaced { "a restart uses that file" } else { "may have the last copy" };
-        add(Severity::Critical, format!("{lost}. This member refuses writes, and {risk}. {ADVICE}"));
+        add(Critical, Code::FilesLost, own, format!("{lost}. This member refuses writes, and {risk}. {ADVICE}"));
     }
     if let Some(damage) = &report.facts.store_damage {
-        add(Severity::Critical, format!("{damage}. A restart of this member may fail. {ADVICE}"));
+        add(Critical, Code::DamagedStore, own, format!("{damage}. A restart of this member may fail. {ADVICE}"));
     }
     if report.facts.log_damage.is_some() {
-        add(Severity::Critical, format!("The log is damaged, and a restart of this member would fail. {ADVICE}"));
+        add(
+            Critical,
+            Code::DamagedLog,
+            own,
+            format!("The log is damaged, and a restart of this member would fail. {ADVICE}"),
+        );
     }
     for alarm in &report.alarms {
-        let advice = match alarm.alarm {
-            "NOSPACE" => "the quota is used up, and writes fail until you delete or compact keys and disarm the alarm",
-            "CORRUPT" => "its data differs from that of other members, and requests fail. Run `lockstepctl doctor`",
-            _ => "see the log",
+        let (code, advice) = match &*alarm.alarm {
+            "NOSPACE" => (
+                Code::SpaceAlarm,
+                "the quota is used up, and writes fail until you delete or compact keys and disarm the alarm",
+            ),
+            "CORRUPT" => (
+                Code::CorruptAlarm,
+                "its data differs from that of other members, and requests fail. Run `lockstepctl doctor`",
+            ),
+            _ => (Code::Other, "see the log"),
         };
-        add(Severity::Critical, format!("Alarm {} of {}: {advice}.", alarm.alarm, alarm.member_name));
+        add(Critical, code, &alarm.member_id, format!("Alarm {} of {}: {advice}.", alarm.alarm, alarm.member_name));
     }
     if report.damaged_rows > 0 {
         let advice = format!("The log names the keys, and says why no peer has helped. {ADVICE}");
-        add(Severity::Critical, format!("The store is damaged, and requests that need the lost data fail. {advice}"));
+        add(
+            Critical,
+            Code::DamagedRows,
+            own,
+            format!("The store is damaged, and requests that need the lost data fail. {advice}"),
+        );
     }
     if let Some(age_ms) = report.facts.repair_age_ms.filter(|age_ms| *age_ms < RECENT_REPAIR_MS) {
-        add(Severity::Warning, format!("This member has repaired itself {} ago. Check its disk.", span(age_ms)));
+        add(
+            Warning,
+            Code::Repaired,
+            own,
+            format!("This member has repaired itself {} ago. Check its disk.", span(age_ms)),
+        );
     }
     if let Some(place) = &report.full_disk {
-        add(Severity::Critical, format!("The disk is full: {place} cannot be written, and the member refuses writes."));
+        add(
+            Critical,
+            Code::DiskFull,
+            own,
+            format!("The disk is full: {place} cannot be written, and the member refuses writes."),
+        );
     }
     if audit.is_failing() {
         let (severity, result) = match audit.check() {
-            Ok(()) => (Severity::Warning, "lines may be lost"),
-            Err(_) => (Severity::Critical, "this member refuses writes"),
+            Ok(()) => (Warning, "lines may be lost"),
+            Err(_) => (Critical, "this member refuses writes"),
         };
-        add(severity, format!("The audit log cannot be written: {result}."));
+        add(severity, Code::AuditFails, own, format!("The audit log cannot be written: {result}."));
     }
-    if let Some(lag) = report.lag_reason {
-        add(Severity::Critical, format!("This member does not keep up: {lag}. Requests to it may fail or be stale."));
+    if let Some(lag) = lag {
+        add(
+            Critical,
+            Code::Lagging,
+            own,
+            format!("This member does not keep up: {lag}. Requests to it may fail or be stale."),
+        );
     }
-    for member in report.members.iter().filter(|member| !member.is_reachable) {
+    for member in report.members.iter().filter(|member| member.is_reachable == Some(false)) {
         let is = match member.unreachable_ms {
             Some(ms) => format!("has been unreachable for {}", span(ms)),
             None => "is unreachable".to_owned(),
         };
         let is_last_spare = report.leader_id.is_some() && member.role != "learner" && reached <= needed;
         let warning = if is_last_spare { " If one more voting member fails, writes stop." } else { "" };
-        add(Severity::Warning, format!("{} {is}.{warning}", shown(member)));
+        add(Warning, Code::Unreachable, &member.id, format!("{} {is}.{warning}", member.name()));
     }
-    for member in report.members.iter().filter(|member| member.is_reachable) {
+    for member in report.members.iter().filter(|member| member.is_reachable == Some(true)) {
         if let Some(via) = &member.relayed_by {
-            add(Severity::Warning, format!("The direct link to {} is dead, and {via} relays.", shown(member)));
+            add(
+                Warning,
+                Code::Relayed,
+                &member.id,
+                format!("The direct link to {} is dead, and {via} relays.", member.name()),
+            );
         }
         if let Some(lag) = member.lag_entries.filter(|lag| *lag > HIGH_LAG_ENTRIES) {
-            add(Severity::Warning, format!("{} is {lag} log entries behind.", shown(member)));
+            add(Warning, Code::Behind, &member.id, format!("{} is {lag} log entries behind.", member.name()));
         }
     }
     if let Some(quota_bytes) =
         report.quota_bytes.filter(|quota| report.facts.db_size_bytes >= quota / 100 * HIGH_PERCENT)
     {
         let (size, quota) = (human_bytes(report.facts.db_size_bytes), human_bytes(quota_bytes));
-        add(Severity::Warning, format!("The data has {size} of a quota of {quota}. At the quota, writes fail."));
+        add(
+            Warning,
+            Code::NearQuota,
+            "",
+            format!("The data has {size} of a quota of {quota}. At the quota, writes fail."),
+        );
     }
     if let (Some(backups), Some(interval)) = (&report.backups, backup_interval)
         && report.leader_id.as_ref() == Some(&report.member_id)
     {
         let is_late = backups.last_age_ms.is_some_and(|age| u128::from(age) > 2 * interval.as_millis());
         if backups.is_failing {
-            add(Severity::Warning, "The last scheduled backup has failed: see the log.".to_owned());
+            add(Warning, Code::BackupFails, "", "The last scheduled backup has failed: see the log.".to_owned());
         } else if is_late {
-            add(Severity::Warning, "The last scheduled backup is older than twice --backup-interval.".to_owned());
+            add(
+                Warning,
+                Code::BackupFails,
+                "",
+                "The last scheduled backup is older than twice --backup-interval.".to_owned(),
+            );
         }
     }
     if let Some(archive) = &report.archive {
         let late = archive.lag_ms.filter(|lag_ms| *lag_ms > archive.interval_ms + HIGH_ARCHIVE_LAG_MS);
         let old = archive.restorable_age_ms.filter(|age_ms| *age_ms > archive.interval_ms + HIGH_ARCHIVE_AGE_MS);
         if archive.is_broken {
-            add(Severity::Warning, "The newest chain in the archive is broken: see the log.".to_owned());
+            add(Warning, Code::ArchiveFails, "", "The newest chain in the archive is broken: see the log.".to_owned());
         } else if let Some(lag_ms) = late.or(old) {
-            add(Severity::Warning, format!("The archive lacks the writes of the last {}.", span(lag_ms)));
+            add(
+                Warning,
+                Code::ArchiveBehind,
+                "",
+                format!("The archive lacks the writes of the last {}.", span(lag_ms)),
+            );
         }
         if archive.is_failing && !archive.is_broken {
             add(
-                Severity::Warning,
+                Warning,
+                Code::ArchiveFails,
+                "",
                 "A request to the archive has failed, or was not encrypted: see the log.".to_owned(),
             );
         }
     }
+    for SlowWatcher { user, address, watches, unread_bytes, behind_ms } in &report.callers.slow_watchers {
+        let user = if user.is_empty() { String::new() } else { format!(", user {user},") };
+        let (time, unread) = (span(*behind_ms), human_bytes(*unread_bytes));
+        let text = format!(
+            "The client at {address}{user} has been behind its events for {time}: {unread} unread, watches: {watches}."
+        );
+        add(Warning, Code::SlowWatcher, address, text + " A compaction cancels these watches.");
+    }
     found.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
     found
-}
-
-pub(super) fn shown(member: &MemberReport) -> &str {
-    if member.name.is_empty() { &member.id } else { &member.name }
 }
 
 /// A time span in its largest unit, such as `12 s` or `3 days`.

@@ -1,175 +1,22 @@
-//! What a member reports about its cluster and itself. `/status.json` has these fields; their names are documented in
-//! `docs/reference/telemetry.md`, and programs rely on them.
+//! Collects what a member reports about its cluster and itself.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use lockstep_core::calendar;
 use lockstep_core::member::membership::{Member, Membership, replica};
-use lockstep_core::member::raft::Lag;
-use serde::{Serialize, Serializer};
+use lockstep_host::report::{
+    AlarmReport, ArchiveReport, BackupReport, LatencyReport, Listed, Report, Severity, SlowReport,
+};
 
 use super::Status;
-use super::callers::CallersReport;
+use super::callers;
 use super::latencies::{self, Point, Quantiles};
-use super::problems::{Problem, Severity, problems};
-use crate::http::facts::{Facts, lag_entries};
+use super::problems::problems;
+use crate::http::facts::{facts, lag_entries};
 use crate::jobs::archive::{Archiving, Health};
 use crate::node::Clearance;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::slow_requests::SlowRequest;
-
-/// Ids are in hexadecimal, and times in UTC.
-#[derive(Serialize)]
-pub(super) struct Report {
-    pub time: String,
-    pub severity: Severity,
-    pub problems: Vec<Problem>,
-    pub version: &'static str,
-    pub cluster_id: String,
-    pub member_id: String,
-    pub member_name: String,
-    pub leader_id: Option<String>,
-    pub leader_age_ms: u64,
-    pub raft_term: u64,
-    pub commit_index: u64,
-    pub applied_index: u64,
-    pub members: Vec<MemberReport>,
-    pub db_in_use_bytes: u64,
-    pub quota_bytes: Option<u64>,
-    pub full_disk: Option<String>,
-    pub damaged_rows: usize,
-    #[serde(flatten)]
-    pub facts: Facts,
-    #[serde(serialize_with = "name_of_lag")]
-    pub lag_reason: Option<Lag>,
-    pub alarms: Vec<AlarmReport>,
-    pub backups: Option<BackupReport>,
-    pub archive: Option<ArchiveReport>,
-    pub latencies: Vec<LatencyReport>,
-    pub slow_requests: Vec<SlowReport>,
-    pub callers: CallersReport,
-}
-
-#[derive(Serialize)]
-pub(super) struct MemberReport {
-    pub id: String,
-    pub name: String,
-    /// A replica is a `learner`: earlier readers take any other role for a vote.
-    pub role: &'static str,
-    pub is_replica: bool,
-    pub client_urls: Vec<String>,
-    pub peer_urls: Vec<String>,
-    pub is_reachable: bool,
-    pub reachable_ms: Option<u64>,
-    pub unreachable_ms: Option<u64>,
-    /// The member that relays to this one, while the direct link is dead.
-    pub relayed_by: Option<String>,
-    pub lag_entries: Option<u64>,
-}
-
-#[derive(Serialize)]
-pub(super) struct AlarmReport {
-    pub alarm: &'static str,
-    pub member_id: String,
-    pub member_name: String,
-}
-
-#[derive(Serialize)]
-pub(super) struct ArchiveReport {
-    pub timeline: Option<u64>,
-    pub revision: Option<i64>,
-    pub restorable_time: Option<String>,
-    pub is_broken: bool,
-    #[serde(skip)]
-    pub restorable_age_ms: Option<u64>,
-    pub lag_ms: Option<u64>,
-    pub last_snapshot_time: Option<String>,
-    pub is_failing: bool,
-    #[serde(skip)]
-    pub interval_ms: u64,
-}
-
-#[derive(Serialize)]
-pub(super) struct BackupReport {
-    pub last_time: Option<String>,
-    pub last_age_ms: Option<u64>,
-    pub last_size_bytes: u64,
-    pub files: u64,
-    pub is_failing: bool,
-}
-
-#[derive(Serialize)]
-pub(super) struct LatencyReport {
-    pub age_ms: u64,
-    pub fsync_p50_ms: Option<f64>,
-    pub fsync_p99_ms: Option<f64>,
-    pub apply_p50_ms: Option<f64>,
-    pub apply_p99_ms: Option<f64>,
-}
-
-#[derive(Serialize)]
-pub(super) struct SlowReport {
-    pub time: String,
-    pub took_ms: f64,
-    pub stage: &'static str,
-    pub user: String,
-    pub address: String,
-    pub method: String,
-    pub request: String,
-    pub error: Option<String>,
-}
-
-impl Report {
-    pub(super) async fn of(status: &Status) -> Report {
-        let node = &status.node;
-        let metrics = &node.telemetry.metrics;
-        status.largest.clone().refresh(node).await;
-        let (raft, view, membership) = (node.shown_status(), node.newest(Clearance::MEMBER), node.membership());
-        let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let name = |id: u64| membership.member(id).map_or_else(|| hex(id), |member| member.shown());
-        let alarms = node.raised_alarms();
-        let alarms = alarms.iter().map(|alarm| AlarmReport {
-            alarm: alarm.alarm().as_str_name(),
-            member_id: hex(alarm.member_id),
-            member_name: name(alarm.member_id),
-        });
-        let mut report = Report {
-            time: utc(now_s),
-            severity: Severity::Ok,
-            problems: Vec::new(),
-            version: lockstep_core::VERSION,
-            cluster_id: hex(node.cluster_id),
-            member_id: hex(node.member_id),
-            member_name: status.settings.name.clone(),
-            leader_id: (raft.leader != 0).then(|| hex(raft.leader)),
-            leader_age_ms: status.leader_age(raft.leader),
-            raft_term: raft.term,
-            commit_index: raft.commit,
-            applied_index: view.applied_index(),
-            members: status.members(&membership),
-            db_in_use_bytes: view.size_in_use_bytes(),
-            quota_bytes: node.quota_bytes().filter(|_| !node.is_replica()),
-            full_disk: node.space.disk().lacking().map(|(_, place)| place),
-            damaged_rows: node.newest(Clearance::MEMBER).known_damage(),
-            facts: Facts::of(node, &status.transport, &status.settings),
-            lag_reason: node.lag(),
-            alarms: alarms.collect(),
-            backups: status.backups.as_ref().map(|backups| BackupReport::of(metrics, now_s, backups.is_failing())),
-            archive: status.archive.as_deref().map(|archive| ArchiveReport::of(archive, now_s)),
-            latencies: status.latencies.points(metrics).iter().map(LatencyReport::of).collect(),
-            slow_requests: node.telemetry.slow.last().into_iter().rev().map(SlowReport::of).collect(),
-            callers: CallersReport::of(node, &status.largest),
-        };
-        report.problems =
-            problems(&report, &node.telemetry.audit, status.backups.as_ref().map(|backups| backups.interval()));
-        report.severity = report.problems.iter().map(|problem| problem.severity).max().unwrap_or(Severity::Ok);
-        report
-    }
-
-    pub(super) fn leader(&self) -> Option<&MemberReport> {
-        self.members.iter().find(|member| Some(&member.id) == self.leader_id.as_ref())
-    }
-}
 
 impl Status {
     fn leader_age(&self, leader: u64) -> u64 {
@@ -178,7 +25,7 @@ impl Status {
         if known == leader { ms(since.elapsed()) } else { 0 }
     }
 
-    fn members(&self, membership: &Membership) -> Vec<MemberReport> {
+    fn members(&self, membership: &Membership) -> Vec<Listed> {
         let (node, raft) = (&self.node, self.node.shown_status());
         let report = |member: &Member| {
             let (is_local, via) = (member.id == node.member_id, node.cluster.via(member.id));
@@ -187,98 +34,29 @@ impl Status {
                 Some((is_reachable, since)) => (is_reachable, Some(since)),
                 None => (false, None),
             };
-            MemberReport {
-                id: hex(member.id),
+            Listed {
                 name: if is_local && !member.is_started() { self.settings.name.clone() } else { member.name.clone() },
                 role: match (member.id == raft.leader, member.is_learner) {
                     (true, _) => "leader",
                     (_, true) => "learner",
                     _ => "follower",
-                },
+                }
+                .to_owned(),
                 is_replica: if is_local { node.is_replica() } else { replica::is_replica(membership, member.id) },
-                client_urls: member.client_urls.clone(),
-                peer_urls: member.peer_urls.clone(),
-                is_reachable,
+                is_reachable: Some(is_reachable),
                 reachable_ms: since.filter(|_| is_reachable).map(|since| ms(since.elapsed())),
                 unreachable_ms: since.filter(|_| !is_reachable).map(|since| ms(since.elapsed())),
                 relayed_by: via.map(|via| membership.member(via).map_or_else(|| hex(via), Member::shown)),
                 lag_entries: lag_entries(node, member.id, is_reachable),
+                ..Listed::of(membership, member)
             }
         };
         membership.members().map(report).collect()
     }
 }
 
-impl ArchiveReport {
-    /// The error and the URL stay in the log: they can name accounts and hosts.
-    fn of(archive: &Archiving, now_s: u64) -> ArchiveReport {
-        let Health { state, restorable_unix_ms, is_broken } = archive.health();
-        ArchiveReport {
-            timeline: state.timeline,
-            revision: state.restorable.map(|moment| moment.revision),
-            restorable_time: restorable_unix_ms.map(|unix_ms| utc(unix_ms / 1_000)),
-            is_broken,
-            restorable_age_ms: restorable_unix_ms.map(|unix_ms| unix_ms.abs_diff(now_s * 1_000)),
-            lag_ms: state.lag_ms,
-            last_snapshot_time: state.snapshot_unix_ms.map(|unix_ms| utc(unix_ms / 1_000)),
-            is_failing: state.error.is_some(),
-            interval_ms: archive.setup.interval_ms,
-        }
-    }
-}
-
-impl BackupReport {
-    /// The metrics of scheduled backups know the newest one, so that no report waits for a disk.
-    fn of(metrics: &Metrics, now_s: u64, is_failing: bool) -> BackupReport {
-        let number = |gauge: &prometheus::IntGauge| u64::try_from(gauge.get()).unwrap_or_default();
-        let last_s = Some(number(&metrics.backup_last_success_s)).filter(|last_s| *last_s != 0);
-        BackupReport {
-            last_time: last_s.map(utc),
-            last_age_ms: last_s.map(|last_s| now_s.saturating_sub(last_s) * 1_000),
-            last_size_bytes: number(&metrics.backup_last_bytes),
-            files: number(&metrics.backup_files),
-            is_failing,
-        }
-    }
-}
-
-impl LatencyReport {
-    fn of(point: &Point) -> LatencyReport {
-        let p50 = |of: Option<Quantiles>| of.map(|of| rounded_ms(of.p50_s));
-        let p99 = |of: Option<Quantiles>| of.map(|of| rounded_ms(of.p99_s));
-        LatencyReport {
-            age_ms: ms(Instant::now().saturating_duration_since(point.ended)),
-            fsync_p50_ms: p50(point.fsync),
-            fsync_p99_ms: p99(point.fsync),
-            apply_p50_ms: p50(point.apply),
-            apply_p99_ms: p99(point.apply),
-        }
-    }
-}
-
-impl SlowReport {
-    fn of(request: SlowRequest) -> SlowReport {
-        let SlowRequest { ended, took, stage, user, address, method, request, error } = request;
-        let time = utc(ended.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
-        SlowReport {
-            time,
-            took_ms: rounded_ms(took.as_secs_f64()),
-            stage: stage.name(),
-            user,
-            address,
-            method,
-            request,
-            error,
-        }
-    }
-}
-
 /// The time that the latencies cover, in milliseconds.
 pub(super) const COVERED_MS: u64 = latencies::COVERED.as_secs() * 1_000;
-
-fn name_of_lag<S: Serializer>(lag: &Option<Lag>, out: S) -> Result<S::Ok, S::Error> {
-    lag.map(Lag::name).serialize(out)
-}
 
 fn hex(id: u64) -> String {
     format!("{id:x}")
@@ -295,4 +73,106 @@ fn ms(duration: Duration) -> u64 {
 /// With microseconds. More digits would only make the JSON longer.
 fn rounded_ms(seconds: f64) -> f64 {
     (seconds * 1e6).round() / 1e3
+}
+
+pub(super) async fn report(status: &Status) -> Report {
+    let node = &status.node;
+    let metrics = &node.telemetry.metrics;
+    status.largest.clone().refresh(node).await;
+    let (raft, view, membership) = (node.shown_status(), node.newest(Clearance::MEMBER), node.membership());
+    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let name = |id: u64| membership.member(id).map_or_else(|| hex(id), |member| member.shown());
+    let alarms = node.raised_alarms();
+    let alarms = alarms.iter().map(|alarm| AlarmReport {
+        alarm: alarm.alarm().as_str_name().to_owned(),
+        member_id: hex(alarm.member_id),
+        member_name: name(alarm.member_id),
+    });
+    let mut report = Report {
+        time: utc(now_s),
+        severity: Severity::Ok,
+        problems: Vec::new(),
+        version: Some(lockstep_core::VERSION.to_owned()),
+        cluster_id: hex(node.cluster_id),
+        member_id: hex(node.member_id),
+        member_name: status.settings.name.clone(),
+        leader_id: (raft.leader != 0).then(|| hex(raft.leader)),
+        leader_age_ms: status.leader_age(raft.leader),
+        raft_term: raft.term,
+        commit_index: raft.commit,
+        applied_index: view.applied_index(),
+        members: status.members(&membership),
+        db_in_use_bytes: view.size_in_use_bytes(),
+        quota_bytes: node.quota_bytes().filter(|_| !node.is_replica()),
+        full_disk: node.space.disk().lacking().map(|(_, place)| place),
+        damaged_rows: node.newest(Clearance::MEMBER).known_damage() as u64,
+        facts: facts(node, &status.transport, &status.settings),
+        lag_reason: node.lag().map(|lag| lag.name().to_owned()),
+        alarms: alarms.collect(),
+        backups: status.backups.as_ref().map(|backups| of_backups(metrics, now_s, backups.is_failing())),
+        archive: status.archive.as_deref().map(|archive| of_archive(archive, now_s)),
+        latencies: status.latencies.points(metrics).iter().map(of_latency).collect(),
+        slow_requests: node.telemetry.slow.last().into_iter().rev().map(of_request).collect(),
+        callers: callers::report(node, &status.largest, &status.laggards),
+    };
+    report.problems =
+        problems(&report, node.lag(), &node.telemetry.audit, status.backups.as_ref().map(|backups| backups.interval()));
+    report.severity = report.problems.iter().map(|problem| problem.severity).max().unwrap_or(Severity::Ok);
+    report
+}
+
+/// The error and the URL stay in the log: they can name accounts and hosts.
+fn of_archive(archive: &Archiving, now_s: u64) -> ArchiveReport {
+    let Health { state, restorable_unix_ms, is_broken } = archive.health();
+    ArchiveReport {
+        timeline: state.timeline,
+        revision: state.restorable.map(|moment| moment.revision),
+        restorable_time: restorable_unix_ms.map(|unix_ms| utc(unix_ms / 1_000)),
+        is_broken,
+        restorable_age_ms: restorable_unix_ms.map(|unix_ms| unix_ms.abs_diff(now_s * 1_000)),
+        lag_ms: state.lag_ms,
+        last_snapshot_time: state.snapshot_unix_ms.map(|unix_ms| utc(unix_ms / 1_000)),
+        is_failing: state.error.is_some(),
+        interval_ms: archive.setup.interval_ms,
+    }
+}
+
+/// The metrics of scheduled backups know the newest one, so that no report waits for a disk.
+fn of_backups(metrics: &Metrics, now_s: u64, is_failing: bool) -> BackupReport {
+    let number = |gauge: &prometheus::IntGauge| u64::try_from(gauge.get()).unwrap_or_default();
+    let last_s = Some(number(&metrics.backup_last_success_s)).filter(|last_s| *last_s != 0);
+    BackupReport {
+        last_time: last_s.map(utc),
+        last_age_ms: last_s.map(|last_s| now_s.saturating_sub(last_s) * 1_000),
+        last_size_bytes: number(&metrics.backup_last_bytes),
+        files: number(&metrics.backup_files),
+        is_failing,
+    }
+}
+
+fn of_latency(point: &Point) -> LatencyReport {
+    let p50 = |of: Option<Quantiles>| of.map(|of| rounded_ms(of.p50_s));
+    let p99 = |of: Option<Quantiles>| of.map(|of| rounded_ms(of.p99_s));
+    LatencyReport {
+        age_ms: ms(Instant::now().saturating_duration_since(point.ended)),
+        fsync_p50_ms: p50(point.fsync),
+        fsync_p99_ms: p99(point.fsync),
+        apply_p50_ms: p50(point.apply),
+        apply_p99_ms: p99(point.apply),
+    }
+}
+
+fn of_request(request: SlowRequest) -> SlowReport {
+    let SlowRequest { ended, took, stage, user, address, method, request, error } = request;
+    let time = utc(ended.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
+    SlowReport {
+        time,
+        took_ms: rounded_ms(took.as_secs_f64()),
+        stage: stage.name().to_owned(),
+        user,
+        address,
+        method,
+        request,
+        error,
+    }
 }

@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 use lockstep_core::mvcc::folders;
+pub(crate) use lockstep_host::report::Load;
+use lockstep_host::report::MEASURES;
 use parking_lot::Mutex;
-use serde::Serialize;
 
 use super::Who;
 
@@ -24,14 +25,6 @@ const MOST_ROWS: usize = 2_048;
 const KEPT_ROWS: usize = 128;
 const REPORTED_ROWS: usize = 20;
 const NAME_BYTES: usize = 256;
-
-#[derive(Clone, Copy, Debug, Default, Serialize)]
-pub(crate) struct Load {
-    pub requests: u64,
-    pub bytes: u64,
-    pub time_us: u64,
-    pub watch_events: u64,
-}
 
 pub(crate) type Rows = Vec<(Box<[u8]>, Load)>;
 
@@ -54,15 +47,7 @@ pub(crate) struct LoadTables {
 impl LoadTables {
     /// `key` is the first one of the request, if it has any.
     pub(crate) fn count(&self, who: Who<'_>, key: Option<&[u8]>, load: Load) {
-        let [users, addresses, prefixes] = &mut self.current[shard()].lock().0;
-        for (table, name) in [(users, who.user), (addresses, who.address)] {
-            if !name.is_empty() {
-                table.add(&name.as_bytes()[..name.len().min(NAME_BYTES)], load);
-            }
-        }
-        if let Some(key) = key {
-            prefixes.add(folders::group(key), load);
-        }
+        self.current[shard()].lock().count(who, key, load);
     }
 
     /// Must be called at the start, and after each [`PERIOD`].
@@ -78,9 +63,12 @@ impl LoadTables {
         past.push_back((Instant::now(), Tables::default()));
     }
 
-    /// The milliseconds that are covered, and the users, addresses and prefixes, each ordered by time.
-    pub(crate) fn heaviest(&self) -> (u64, [Rows; 3]) {
-        let (mut past, mut sum) = (self.past.lock(), Tables::default());
+    /// The milliseconds that are covered, and the users, addresses and prefixes, each ordered by time. `present` adds
+    /// what callers hold now.
+    pub(crate) fn heaviest(&self, present: impl FnOnce(&mut dyn FnMut(Who<'_>, Load))) -> (u64, [Rows; 3]) {
+        let mut sum = Tables::default();
+        present(&mut |who, load| sum.count(who, None, load));
+        let mut past = self.past.lock();
         past.back_mut().into_iter().for_each(|(_, newest)| newest.take_from(&self.current));
         past.iter().for_each(|(_, tables)| sum.add(tables));
         let covered_ms = past.front().map_or(0, |(began, _)| began.elapsed().as_millis() as u64);
@@ -88,13 +76,19 @@ impl LoadTables {
     }
 }
 
-impl Load {
-    pub(crate) fn measures(&self) -> [u64; 4] {
-        [self.time_us, self.bytes, self.requests, self.watch_events]
-    }
-}
-
 impl Tables {
+    fn count(&mut self, who: Who<'_>, key: Option<&[u8]>, load: Load) {
+        let [users, addresses, prefixes] = &mut self.0;
+        for (table, name) in [(users, who.user), (addresses, who.address)] {
+            if !name.is_empty() {
+                table.add(&name.as_bytes()[..name.len().min(NAME_BYTES)], load);
+            }
+        }
+        if let Some(key) = key {
+            prefixes.add(folders::group(key), load);
+        }
+    }
+
     fn take_from(&mut self, shards: &[Mutex<Tables>]) {
         for shard in shards {
             let taken = std::mem::take(&mut *shard.lock());
@@ -118,21 +112,18 @@ impl Table {
             self.0.insert(name.into(), more);
             return;
         };
-        load.requests += more.requests;
-        load.bytes += more.bytes;
-        load.time_us += more.time_us;
-        load.watch_events += more.watch_events;
+        load.add(more);
     }
 
     /// Keeps the `most` heaviest rows by one measure, as many of the others by the next, and so on.
     fn keep(&mut self, most: usize) {
         let mut rows: Vec<_> = self.0.drain().collect();
-        for measure in 0..4 {
+        for measure in 0..MEASURES {
             if let Some(rest) = rows.get_mut(measure * most..).filter(|rest| rest.len() > most) {
                 rest.select_nth_unstable_by_key(most, |(_, load)| Reverse(load.measures()[measure]));
             }
         }
-        self.0.extend(rows.into_iter().take(4 * most));
+        self.0.extend(rows.into_iter().take(MEASURES * most));
     }
 
     fn report(mut self) -> Rows {

@@ -160,7 +160,7 @@ fn du_shows_the_same_tree_for_a_cluster_and_its_snapshot() {
 ";
     assert_eq!(ctl.ok("du"), expected);
     for more in ["", "/registry/ --limit 2", "--depth 1 --sort-by keys -w json", "/none"] {
-        assert_eq!(ctl.ok(&format!("du {more}")), ctl.ok(&format!("du --snapshot saved.db {more}")));
+        assert_eq!(ctl.ok(&format!("du {more}")), ctl.ok(&format!("du --source saved.db {more}")));
     }
     ctl.fails("du --snapshot missing.db", "missing.db");
 }

@@ -1,5 +1,6 @@
 //! `lockstepctl history`, `diff` and `undo`.
 
+mod backups;
 mod limits;
 mod namespace;
 mod sources;
@@ -59,7 +60,7 @@ fn changes_are_shown_and_undone_and_so_is_the_undo() {
         assert_eq!(ctl.json("diff --prefix / --from 5 --to 6").as_array().map(Vec::len), Some(1));
 
         let undo = format!("undo --prefix /a/ --to-{} {then}", if has_times { "time" } else { "revision" });
-        let plan = "+ /a/1\n~ /a/2\n- /a/3\nPlan: write 2 keys and delete 1, to return to revision 5";
+        let plan = "+ /a/1\n    one\n~ /a/2\n    two\n- /a/3\nPlan: write 2 keys and delete 1, to return to revision 5";
         let shown = ctl.ok(&format!("{undo} --dry-run"));
         assert!(shown.starts_with(&format!("{plan}{}", if has_times { ", at 20" } else { ".\n" })), "{shown}");
         ctl.fails(&undo, "not confirmed");
@@ -74,7 +75,7 @@ fn changes_are_shown_and_undone_and_so_is_the_undo() {
 
         ctl.ok("compaction 7");
         assert_eq!(rows(&ctl.ok("history /a/2"), has_times)[0], "7, put, \"\\x1b[2J\"");
-        ctl.fails("undo --prefix /a/ --to-revision 5", "has been compacted; `undo --from`");
+        ctl.fails("undo --prefix /a/ --to-revision 5", "has been compacted; `undo --source`");
         ctl.fails("undo --prefix /a/ --to-revision 500", "has not reached revision 500");
         ctl.fails("undo --prefix /a/ --to-time 1h␣ago", "no member knows the revision");
         ctl.fails("undo --prefix= --to-revision 7", "must not be empty");
@@ -147,7 +148,7 @@ fn a_namespace_returns_from_an_archive_or_a_snapshot() {
     let said = Ctl::of(&other).ok(&format!("{foreign} --allow-other-history"));
     assert!(said.contains(&then) && printed(&said, "resume it with").contains("--allow-other-history"), "{said}");
     let as_own = format!("undo --prefix / --archive-url {url} --to-time {then} --yes");
-    Ctl::of(&other).fails(&as_own, "--from instead of --archive-url");
+    Ctl::of(&other).fails(&as_own, "--source instead of --archive-url");
     ctl.fails(&format!("archive restore {url} --output old.db"), "old.db exists");
 }
 

@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use crate::auth::users::with_alice;
 use crate::util::STEADY_WITHOUT_FSYNC;
+use crate::util::certificates::Authority;
 use crate::util::cluster::{Cluster, Kind, Member};
 use crate::util::ctl::Ctl;
 use crate::util::http::http_get;
@@ -352,4 +353,45 @@ fn top_fills_a_terminal_until_q_is_typed() {
     let mut rest = Vec::new();
     let _ = user.read_to_end(&mut rest);
     assert!(rest.ends_with(b"\x1b[?1049l"), "{}", String::from_utf8_lossy(&rest));
+}
+
+#[test]
+fn a_watcher_that_stays_behind_is_named_and_one_that_reads_is_not() {
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
+    let (member, ctl, client) = (&cluster.members[0], Ctl::of(&cluster), cluster.client(0));
+    let [stuck, mut sound] = [(); 2].map(|()| {
+        let mut socket = TcpStream::connect(member.client_url().trim_start_matches("http://")).expect("a connection");
+        let body = r#"{"create_request":{"key":"aw=="}}"#;
+        write!(socket, "POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+            .expect("a request");
+        socket
+    });
+    std::thread::spawn(move || std::io::copy(&mut sound, &mut std::io::sink()));
+    eventually("both watch", || status(member)["callers"]["addresses"][0]["watches"] == 2);
+    (0..150).for_each(|_| _ = client.set("k", "v".repeat(100_000)));
+    eventually("a problem", || status(member)["severity"] == "warning");
+    let (report, address) = (status(member), stuck.local_addr().expect("an address").to_string());
+    let [problem] = &report["problems"].as_array().expect("a list")[..] else { panic!("{report}") };
+    assert_eq!((problem["code"].as_str(), problem["subject"].as_str()), (Some("slow_watcher"), Some(&*address)));
+    let caller = &report["callers"]["addresses"][0];
+    assert!(caller["unread_bytes"].as_u64() > Some(0) && caller["written_bytes"] == 150 * 100_001, "{caller}");
+    ctl.fails("doctor", &address);
+    drop(stuck);
+    eventually("no problem", || status(member)["severity"] == "ok");
+}
+
+#[test]
+fn an_expired_certificate_is_called_that() {
+    let authority = Authority::new();
+    let valid = authority.issue("valid", &["127.0.0.1"]);
+    let expired = authority.issue_with("old", &["127.0.0.1"], |it| it.not_after = rcgen::date_time_ymd(2020, 1, 1));
+    let mut cluster = Cluster::prepare(Kind::Lockstepd, 3, &[]).expect("lockstepd is built");
+    cluster.members.iter_mut().zip([&valid, &valid, &expired]).for_each(|(member, files)| member.secure(files));
+    cluster.members.iter_mut().for_each(Member::spawn);
+    let ctl = Ctl::of(&cluster).with("ETCDCTL_CACERT", &valid.trusted_ca_file);
+    let ctl = ctl.with("ETCDCTL_CERT", &valid.cert_file).with("ETCDCTL_KEY", &valid.key_file);
+    eventually("a leader", || ctl.attempt("put k v").is_ok());
+    eventually("top tells it", || ctl.run("top --cluster").stdout.contains("its certificate has expired"));
+    let next = || ctl.run("doctor").stdout.split_once("next step:").map(|(_, next)| next.to_owned());
+    eventually("doctor advises a renewal", || next().is_some_and(|next| next.contains("pki renew")));
 }

@@ -4,9 +4,10 @@ use std::error::Error;
 use std::sync::Arc;
 
 use lockstep_core::member::boot::{STORE_PATH, restored_at};
-use lockstep_core::member::life_cycle::recovery::{self, Answer, Page, Prober, Survey, Waiting};
-use lockstep_core::member::membership::{Member, Membership, replica};
+use lockstep_core::member::life_cycle::recovery::{Answer, Facts, Page, Prober, Survey};
+use lockstep_core::member::membership::Membership;
 use lockstep_core::member::remains::Remains;
+use lockstep_core::member::repair::boot_repair::Waiting;
 use lockstep_core::member::repair::files::Files;
 use lockstep_core::member::salvage::{Accepted, Report};
 use lockstep_core::member::skip::unused_revision;
@@ -111,20 +112,17 @@ impl Fleet {
     fn page(&self, url: &str) -> Answer {
         let (at, host) = (machine_at(url), &self.hosts[&machine_at(url)]);
         let page = |member_id: u64, cluster_id: u64, membership: &Membership| Page {
-            cluster_id: format!("{cluster_id:x}"),
-            member_id: format!("{member_id:x}"),
-            members: membership.members().map(|member| describe(membership, member)).collect(),
-            version: 1,
-            history: host.files().history().map(|history| history.to_string()),
+            facts: Facts { history: host.files().history().map(|history| history.to_string()), ..Facts::default() },
             url: url.to_owned(),
-            ..Page::default()
+            ..Page::of(cluster_id, member_id).with_members(membership)
         };
         match &host.process {
             Process::Down => Answer::Closed("connection refused".to_owned()),
             Process::Waiting(process) => {
                 let Remains { member_id, cluster_id, last_term, last_index, revision, membership, .. } =
                     Remains::read(&host.files(), |_| true);
-                let waiting = Some(Waiting { kind: process.patient.kind(), reason: host.trouble.clone() });
+                let waiting =
+                    Some(Waiting { kind: process.patient.kind(), reason: host.trouble.clone(), ..Waiting::default() });
                 Answer::Waiting(Page {
                     last_term,
                     last_index,
@@ -165,15 +163,5 @@ impl Prober for Fleet {
     fn is_linked(&self, urls: &[String], id: &str) -> bool {
         let mut peers = urls.iter().filter_map(|url| self.running(machine_at(url))).flat_map(|it| it.streams.keys());
         peers.any(|peer| format!("{peer:x}") == id)
-    }
-}
-
-fn describe(membership: &Membership, member: &Member) -> recovery::Member {
-    recovery::Member {
-        id: format!("{:x}", member.id),
-        name: member.name.clone(),
-        is_learner: member.is_learner,
-        is_replica: replica::is_replica(membership, member.id),
-        client_urls: member.client_urls.clone(),
     }
 }

@@ -19,6 +19,8 @@ const MAX_APPLY_LAG: u64 = 5_000;
 pub struct Demand<'a> {
     pub first_key: Option<&'a Bytes>,
     pub puts: bool,
+    /// The keys and values of its puts.
+    pub put_bytes: u64,
     /// The rates that it is charged to.
     pub accesses: &'static [Access],
 }
@@ -36,9 +38,15 @@ impl<'a> Demand<'a> {
     /// A request without a command reads leases.
     #[inline]
     pub fn of(command: Option<Command<'a>>) -> Demand<'a> {
-        let Some(command) = command else { return Demand { first_key: None, puts: false, accesses: &[Access::Read] } };
+        let Some(command) = command else {
+            return Demand { first_key: None, puts: false, put_bytes: 0, accesses: &[Access::Read] };
+        };
         let (mut first_key, mut writes, mut puts, mut lists) = (None, false, false, false);
+        let mut put_bytes = 0;
         command.touches(&mut |touch| {
+            if let Touch::Put(put) = touch {
+                put_bytes += (put.key.len() + put.value.len()) as u64;
+            }
             first_key.get_or_insert(touch.keys().0);
             writes |= touch.writes();
             puts |= matches!(touch, Touch::Put(_));
@@ -49,7 +57,7 @@ impl<'a> Demand<'a> {
             (true, _) => &[Access::Write],
             (false, _) => &[Access::Read],
         };
-        Demand { first_key, puts, accesses }
+        Demand { first_key, puts, put_bytes, accesses }
     }
 }
 

@@ -75,7 +75,8 @@ pub struct BootRepair {
 }
 
 /// What a member tells operators while it waits.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct Waiting {
     pub kind: Obstacle,
     /// The log may only be on a disk that is not mounted.

@@ -14,9 +14,8 @@ use crate::member::apply::command::Command;
 use crate::member::apply::touched::Touch;
 use crate::member::error::EtcdError;
 use crate::mvcc::Size;
+use crate::mvcc::folders::ROW_BYTES;
 
-/// What a row takes of the quota, beside its key and value.
-const ROW_BYTES: u64 = 40;
 /// While half of the quota is free, puts up to this size are not counted as under way.
 const SMALL_BYTES: usize = 4 << 10;
 

@@ -380,6 +380,12 @@ impl Watchers {
         self.shielded.history.is_some()
     }
 
+    /// The same as [`Watchers::totals`] for one stream.
+    pub fn totals_of(&self, id: StreamId) -> Totals {
+        let Some(stream) = self.by_id.get(&id).map(|at| &self.streams[*at]) else { return Totals::default() };
+        Totals { streams: 1, watchers: stream.watchers.len(), behind: stream.behind, queued_bytes: stream.queued }
+    }
+
     pub fn totals(&self) -> Totals {
         Totals {
             streams: self.streams.len(),

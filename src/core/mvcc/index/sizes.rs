@@ -132,16 +132,17 @@ impl Index {
         &self,
         prefix: &[u8],
         are_alike: impl Fn(&[u8], &[u8]) -> bool,
-        mut f: impl FnMut(&[u8], Size),
+        mut f: impl FnMut(&[u8], Size, Size),
     ) {
         let [mut buffer, mut last] = [Vec::new(), Vec::new()];
         let _ = self.walk(KeyRange::new(prefix, &prefix_end(prefix)), NEWEST, |_, block, from, to| {
             let first = block.entry(from).key().read(&mut buffer);
             if are_alike(first, block.entry(to - 1).key().read(&mut last)) {
-                f(first, size_of(block, from, to));
-                return 1;
+                let with_history = if block.has_history { from..to } else { from..from };
+                f(first, size_of(block, from, to), block.entries(with_history.clone()).map(Entry::history).sum());
+                return with_history.len().max(1);
             }
-            block.entries(from..to).for_each(|entry| f(entry.key().read(&mut buffer), entry.size()));
+            block.entries(from..to).for_each(|entry| f(entry.key().read(&mut buffer), entry.size(), entry.history()));
             to - from
         });
     }

@@ -12,7 +12,6 @@ use lockstep_host::os::disk::DirLock;
 use lockstep_host::text::time;
 
 use crate::client::{Settings, block_on};
-use crate::commands::recover::probe::{self, Answer, PAUSE};
 use crate::commands::snapshot::failed;
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::Request;
@@ -20,6 +19,7 @@ use crate::offline::directory::{MEMBER, Unfinished};
 use crate::offline::salvage::ASIDE_DIR;
 use crate::offline::swap::Place;
 use crate::progress::Stages;
+use crate::survey::probe::{self, Answer, PAUSE};
 use crate::{Failure, code, missing, say_error};
 
 pub(crate) const ACCEPT_LOSS: Flag =

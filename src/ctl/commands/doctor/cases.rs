@@ -1,6 +1,8 @@
 //! Tables of facts, each with the findings that it must lead to. Every printed command must parse.
 
 use lockstep_core::member::boot::Error::LogMissing;
+use lockstep_core::member::life_cycle::recovery::Page;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::data::Data;
@@ -71,8 +73,8 @@ impl Answers {
         }
     }
 
-    fn report(&mut self, at: usize, text: &str) {
-        self.pages[at]["problems"] = json!([{ "severity": "warning", "text": text }]);
+    fn report(&mut self, at: usize, code: Option<&str>, text: &str) {
+        self.pages[at]["problems"] = json!([{ "severity": "warning", "code": code, "text": text }]);
     }
 
     fn facts(self) -> Cluster {
@@ -83,8 +85,14 @@ impl Answers {
                 facts.silent.push((endpoint, "refused".to_owned()));
                 continue;
             }
-            let status = serde_json::from_value(page).expect("a status");
-            facts.members.push(Member { endpoint, status, metrics: metrics.to_owned(), ..Member::default() });
+            let (status, mut recovery) = (Deserialize::deserialize(&page).expect("a status"), json!(Page::default()));
+            for name in ["last_term", "last_index", "revision", "waiting"].into_iter().filter(|it| !page[it].is_null())
+            {
+                recovery[name] = page[name].clone();
+            }
+            recovery["archive"] = page["archive_settings"].clone();
+            let page = serde_json::from_value(recovery).expect("a page");
+            facts.members.push(Member { endpoint, status, page, metrics: metrics.to_owned(), ..Member::default() });
         }
         facts
     }
@@ -152,15 +160,18 @@ const CLUSTERS: &[Case<Answers>] = &[
     (|c| c.set_all("members", json!([])), "warning access", "No answer lists the members"),
     (|c| { c.set_all("members", json!([])); c.set_all("leader_id", Value::Null) }, "critical quorum", "URL of a voter"),
     (|c| c.pages[1]["repair_age_ms"] = json!(1), "warning damage b", "smartctl"),
-    (|c| { c.pages[1]["version"] = Value::Null; c.report(1, "memberID:11 alarm:NOSPACE ") }, "critical alarms b", "status page is off"),
+    (|c| { c.pages[1]["version"] = Value::Null; c.report(1, None, "memberID:11 alarm:NOSPACE ") }, "critical alarms b", "status page is off"),
     (|c| c.metrics[0] = r#"lockstep_certificate_expiry_timestamp_seconds{file="a\"; b"} 1000001"#, "warning certificates a", "pki renew -- 'a\"; b'"),
     (|c| c.metrics[0] = r#"lockstep_certificate_expiry_timestamp_seconds{file="a\nb"} 1"#, "critical certificates a", r"renew -- $'a\nb'"),
     (|c| c.metrics[0] = r#"lockstep_certificate_expiry_timestamp_seconds{file="a"} 3e6"#, "", ""),
     (|c| c.metrics[0] = "lockstep_peer_port_admits_clients 1", "warning certificates a", "doctor"),
     (|c| c.pages[2]["version"] = json!("2"), "warning versions", "c runs Lockstep 2"),
     (|c| { c.pages[2]["version"] = Value::Null; c.metrics[2] = "etcd_server_version{server_version=\"3.5.1\"} 1" }, "warning versions", "import --check"),
-    (|c| c.report(0, "The last scheduled backup has failed: see the log."), "warning backups a", "backups now"),
-    (|c| c.report(0, "The newest chain in the archive is broken: see the log."), "warning backups a", "archive verify"),
+    (|c| c.report(0, Some("backup_fails"), "x"), "warning backups a", "backups now"),
+    (|c| c.report(0, Some("archive_fails"), "x"), "warning backups a", "archive verify"),
+    (|c| c.report(0, Some("slow_watcher"), "x"), "warning clients a", "top --callers"),
+    (|c| c.report(0, Some("of_a_later_release"), "x"), "warning versions a", "of its release"),
+    (|c| { c.set_all("alarms", json!([{ "alarm": "NOSPACE", "member_id": "b" }])); c.set_all("callers", json!({ "largest": [{ "name": "/x/", "total_bytes": 9, "history_bytes": 8 }] })) }, "critical alarms b", "/x/ has 9 B, of which 8 B are history"),
     (|c| c.set_all("backups", Value::Null), "info backups", "snapshot save"),
     (|c| { c.pages[1]["member_name"] = json!("\x1b[2J"); c.metrics[1] = "" }, r"warning access \x1b[2J", "/metrics"),
 ];

@@ -4,26 +4,27 @@
 use std::collections::BTreeSet;
 
 use lockstep_host::golang::human_bytes;
+use lockstep_host::report::Facts;
+use lockstep_host::report::{self, Code};
 
 use super::directory::free_space;
-use super::facts::{Alarm, Listed, Member, Status, label, utc};
+use super::facts::{Member, label, utc};
 use super::finding::Severity::{Critical, Info, Warning};
 use super::finding::{Finding, Findings, RECENT_REPAIR_S, Shell, Step, quoted};
 use super::safety;
 use super::view::View;
-use crate::commands::top::ask::NEEDS_ROOT;
+use lockstep_host::report::{AlarmReport, Listed, Report};
 
 const HIGH_QUOTA_PERCENT: u64 = 80;
 const HIGH_LAG_ENTRIES: u64 = 5_000;
 const SLOW_FSYNC_MS: f64 = 500.0;
 const CERTIFICATE_NOTICE_S: u64 = 14 * 86_400;
 const LARGE_FILE_BYTES: u64 = 1_000_000_000;
-/// How the status page's problems about the archive begin.
-const OF_THE_ARCHIVE: [&str; 3] = ["The archive", "The newest chain", "A request to the archive"];
 const LAST_REPAIR: &str = "lockstep_last_repair_timestamp_seconds";
 const REPAIRS_PATH: &str = "member/repairs.json";
-/// A pass over log or store that began earlier than this was not made for this examination.
+/// A pass over log or store that began so long before the request was not made for this examination.
 const FRESH_PASS_MS: u64 = 5_000;
+const NAMED_PREFIXES: usize = 3;
 const SAVE: &str = "snapshot save backup.db";
 
 struct Judge<'a> {
@@ -58,8 +59,8 @@ pub(super) fn judge(view: &View, shell: &Shell, now_s: u64, found: &mut Findings
 
 impl Judge<'_> {
     fn alarms(&self, found: &mut Findings) {
-        let alarms: BTreeSet<Alarm> = self.members.iter().flat_map(|member| member.alarms()).collect();
-        for Alarm { alarm, member_id } in &alarms {
+        let alarms: BTreeSet<AlarmReport> = self.members.iter().flat_map(|member| member.alarms()).collect();
+        for AlarmReport { alarm, member_id, .. } in &alarms {
             let listed = self.view.listed().iter().find(|listed| listed.id == *member_id);
             let meaning = match alarm.as_str() {
                 "NOSPACE" => "the quota is used up, and writes fail",
@@ -84,7 +85,7 @@ impl Judge<'_> {
     }
 
     fn repaired(&self, found: &mut Findings, member: &Member) {
-        let told = member.status.repair_age_ms.map(|age_ms| ("", self.now_s.saturating_sub(age_ms / 1_000)));
+        let told = member.status.facts.repair_age_ms.map(|age_ms| ("", self.now_s.saturating_sub(age_ms / 1_000)));
         let last = member.series(LAST_REPAIR).into_iter().max_by_key(|(_, at_s)| *at_s).or(told);
         let Some((labels, at_s)) = last.filter(|(_, at_s)| self.now_s.saturating_sub(*at_s) < RECENT_REPAIR_S) else {
             return;
@@ -93,7 +94,7 @@ impl Judge<'_> {
         let text = format!("It has repaired itself{kind} at {}. Its disk may be failing.", utc(at_s));
         let finding = found.add(Warning, "damage", member.name(), &text);
         let advice = "Look for errors of the disk with dmesg and smartctl";
-        let Some(note) = member.status.data_dir.as_ref().filter(|dir| dir.is_absolute()) else {
+        let Some(note) = member.settings().data_dir.as_ref().filter(|dir| dir.is_absolute()) else {
             finding.advise(advice);
             return;
         };
@@ -107,14 +108,18 @@ impl Judge<'_> {
     /// Repairs that the flags promise, and that the members would refuse.
     fn refused_repairs(&self, found: &mut Findings) {
         let statuses = || self.members.iter().map(|member| &member.status).filter(|_| self.view.listed().len() > 1);
-        let mut promising = statuses().filter(|status| status.auto_repair || status.auto_rejoin);
-        if let Some(why) = promising.find_map(|status| status.repairs_refused.as_ref()) {
+        let mut promising =
+            statuses().filter(|status| status.facts.settings.auto_repair || status.facts.settings.auto_rejoin);
+        if let Some(why) = promising.find_map(|status| status.facts.repairs_refused.as_ref()) {
             let finding = found.add(Warning, "repairs", "", &format!("A damaged member would not be repaired: {why}."));
             finding.advise("Require certificates on the peer ports, or turn --auto-repair and --auto-rejoin off");
         }
         let learners = self.view.listed().iter().filter(|listed| self.view.takes_learner_place(listed)).count();
-        let limit = statuses().filter(|status| status.auto_rejoin).filter_map(|status| status.max_learners).max();
-        if limit.is_some_and(|limit| learners >= limit) && self.view.due_learners().next().is_none() {
+        let limit = statuses()
+            .filter(|status| status.facts.settings.auto_rejoin)
+            .filter_map(|status| status.facts.settings.max_learners)
+            .max();
+        if limit.is_some_and(|limit| learners as u64 >= limit) && self.view.due_learners().next().is_none() {
             let text = "A voter could not replace itself, because --max-learners is reached.";
             let advice = format!("Restart the members with --max-learners={}, or remove a learner", learners + 1);
             found.add(Warning, "repairs", "", text).advise(&advice);
@@ -122,15 +127,15 @@ impl Judge<'_> {
     }
 
     fn disks(&self, found: &mut Findings, member: &Member) {
-        let Status { full_disk, latencies, .. } = &member.status;
+        let Report { full_disk, latencies, .. } = &member.status;
         if full_disk.is_some() || member.metric("lockstep_disk_full") > 0 {
             let place = full_disk.as_deref().unwrap_or("its data");
             let text = format!("The disk of {place} is full, and the member refuses writes.");
             let check = self.shell.at(&member.endpoint, "endpoint health");
             found.add(Critical, "disks", member.name(), &text).cure("Free space there; no restart is needed", check);
         } else {
-            let Status { disk_free_bytes, log_disk_free_bytes, wal_dir, .. } = &member.status;
-            let of_log = log_disk_free_bytes.filter(|_| wal_dir.is_some()).map(|free| ("its log", free, 0));
+            let Facts { disk_free_bytes, log_disk_free_bytes, settings, .. } = &member.status.facts;
+            let of_log = log_disk_free_bytes.filter(|_| settings.wal_dir.is_some()).map(|free| ("its log", free, 0));
             let of_data = disk_free_bytes.map(|free| ("its data", free, member.store_bytes()));
             for (place, free, store_bytes) in of_data.into_iter().chain(of_log) {
                 free_space(found, member.name(), place, free, store_bytes);
@@ -148,7 +153,9 @@ impl Judge<'_> {
 
     /// A snapshot of the leader needs a second key index beside the first.
     fn memory(found: &mut Findings, member: &Member) {
-        let Some((heap, limit)) = member.status.heap_bytes.zip(member.status.memory_limit_bytes) else { return };
+        let Some((heap, limit)) = member.status.facts.heap_bytes.zip(member.status.facts.memory_limit_bytes) else {
+            return;
+        };
         let wanted = heap.saturating_mul(2);
         if wanted > limit {
             let [heap, limit, wanted] = [heap, limit, wanted].map(human_bytes);
@@ -158,7 +165,7 @@ impl Judge<'_> {
     }
 
     fn lag(&self, found: &mut Findings, member: &Member) {
-        let Status { member_id, lag_reason, commit_index, applied_index, .. } = &member.status;
+        let Report { member_id, lag_reason, commit_index, applied_index, .. } = &member.status;
         let lagging = member.series("lockstep_lagging").into_iter().find(|(_, value)| *value > 0);
         let listed = self.view.listed().iter().find(|listed| listed.id == *member_id);
         // The members answer at different times, so the indexes of two answers are not compared.
@@ -188,7 +195,7 @@ impl Judge<'_> {
     }
 
     fn space(&self, found: &mut Findings, member: &Member) {
-        let Status { db_size_bytes: size, db_in_use_bytes: used, .. } = member.status;
+        let (size, used) = (member.status.facts.db_size_bytes, member.status.db_in_use_bytes);
         let quota = quota(member);
         let has_alarm = member.alarms().iter().any(|alarm| alarm.alarm == "NOSPACE");
         if is_near_quota(member) && !has_alarm {
@@ -241,17 +248,34 @@ impl Judge<'_> {
     fn reported(&self, found: &mut Findings, member: &Member) {
         for problem in &member.status.problems {
             let (name, text) = (member.name(), problem.text.as_str());
-            let severity = if problem.severity == "critical" { Critical } else { Warning };
-            if text.starts_with("The audit log") {
-                let check = self.shell.at(&member.endpoint, "doctor");
-                found.add(severity, "disks", name, text).cure("Make its --audit-log writable again", check);
-            } else if text.starts_with("The last scheduled backup") {
-                let finding = found.add(severity, "backups", name, text);
-                finding.cure("Check its --backup-dir, then take a backup", self.ctl("backups now"));
-            } else if OF_THE_ARCHIVE.iter().any(|start| text.starts_with(start)) {
-                let finding = found.add(severity, "backups", name, text);
-                finding.cure("Check the bucket of its --archive-url", "lockstepctl archive verify URL".to_owned());
-                finding.cure("Until the archive works, save snapshots", self.ctl(SAVE));
+            let severity = if problem.severity == report::Severity::Critical { Critical } else { Warning };
+            let check = |command| self.shell.at(&member.endpoint, command);
+            match problem.code {
+                Some(Code::AuditFails) => {
+                    found
+                        .add(severity, "disks", name, text)
+                        .cure("Make its --audit-log writable again", check("doctor"));
+                }
+                Some(Code::BackupFails) => {
+                    let finding = found.add(severity, "backups", name, text);
+                    finding.cure("Check its --backup-dir, then take a backup", self.ctl("backups now"));
+                }
+                Some(Code::ArchiveFails | Code::ArchiveBehind) => {
+                    let finding = found.add(severity, "backups", name, text);
+                    finding.cure("Check the bucket of its --archive-url", "lockstepctl archive verify URL".to_owned());
+                    finding.cure("Until the archive works, save snapshots", self.ctl(SAVE));
+                }
+                Some(Code::SlowWatcher) => {
+                    let finding = found.add(severity, "clients", name, text);
+                    finding.cure("Restart that client, or let it read faster", check("top --callers"));
+                }
+                Some(Code::Other) | None if member.has_page() => {
+                    found
+                        .add(Warning, "versions", name, text)
+                        .advise("Repeat this with the lockstepctl of its release");
+                }
+                // The fields of the page tell more.
+                _ => {}
             }
         }
     }
@@ -262,26 +286,26 @@ impl Judge<'_> {
         if member.is_etcd() {
             return found.skip(name, &format!("damage, certificates, {of_release}, {of_page}"), "it is an etcd");
         }
-        if status.problems.iter().any(|problem| problem.text.contains(NEEDS_ROOT)) {
+        if status.problems.iter().any(|problem| problem.code == Some(Code::NeedsRoot)) {
             let finding = found.add(Warning, "access", name, "This user may not open its status page.");
             finding.advise("Repeat this with --user and a user with the role root");
             found.skip(name, &format!("{of_release}, {of_page}"), "that needs the role root");
         } else if !member.has_page() {
             found.skip(name, of_page, "its status page is off, or needs --user");
         }
-        match status.log_verified_age_ms {
-            Some(..=FRESH_PASS_MS) => {}
-            Some(age_ms) => found.skip(name, "log", &format!("it was last verified {} s ago", age_ms / 1_000)),
-            None if member.has_page() || status.archive_settings.is_some() => {
+        let ages_ms = [status.facts.log_verified_age_ms, status.facts.store_verified_age_ms];
+        let is_old = |age_ms: Option<u64>| age_ms > Some(FRESH_PASS_MS + member.verified_ms);
+        let old =
+            Vec::from_iter(["log", "store file"].into_iter().zip(ages_ms).filter(|it| is_old(it.1)).map(|it| it.0));
+        if let Some(age_ms) = ages_ms.into_iter().flatten().max().filter(|_| !old.is_empty()) {
+            found.skip(name, &old.join(", "), &format!("it was last verified {} s ago", age_ms / 1_000));
+        }
+        match ages_ms {
+            [None, _] if member.has_page() || member.page.archive.is_some() => {
                 found.skip(name, of_release, "its release does not tell them");
             }
-            None => {}
-        }
-        match status.store_verified_age_ms {
-            Some(..=FRESH_PASS_MS) => {}
-            Some(age_ms) => found.skip(name, "store file", &format!("it was last verified {} s ago", age_ms / 1_000)),
-            None if status.log_verified_age_ms.is_some() => found.skip(name, "store file", "it is being verified"),
-            None => {}
+            [Some(_), None] => found.skip(name, "store file", "it is being verified"),
+            _ => {}
         }
         if member.metrics.is_empty() {
             let check = self.shell.at(&member.endpoint, "pki check");
@@ -309,7 +333,7 @@ impl Judge<'_> {
     }
 
     fn backups(&self, found: &mut Findings) {
-        let lacks = |status: &Status| status.backups.is_none() && status.archive.is_none();
+        let lacks = |status: &Report| status.backups.is_none() && status.archive.is_none();
         if self.best.runs() && self.members.iter().all(|member| member.has_page() && lacks(&member.status)) {
             let finding = found.add(Info, "backups", "", "No member takes scheduled backups or keeps an archive.");
             finding.cure("Set --backup-dir or --archive-url, or save snapshots regularly", self.ctl(SAVE));
@@ -324,6 +348,7 @@ impl Judge<'_> {
     fn shrink(&self, finding: &mut Finding) {
         let revision = self.best.revision();
         if revision as u64 > self.best.metric("etcd_debugging_mvcc_compact_revision") {
+            self.name_largest(finding);
             finding.run("Compact the history", self.ctl(&format!("compaction --physical {revision}")));
             finding.loss.add(&format!("The values that keys had before revision {revision}."));
         } else if self.members.iter().any(|member| is_near_quota(member)) {
@@ -336,6 +361,24 @@ impl Judge<'_> {
         }
         if self.members.iter().any(|member| member.is_etcd()) {
             finding.run("Defragment, because etcd's quota counts free pages", self.ctl("defrag --cluster"));
+        }
+    }
+
+    /// A compaction destroys the evidence of what has filled the store.
+    fn name_largest(&self, finding: &mut Finding) {
+        let largest = self.best.status.callers.largest.iter().filter(|it| it.total_bytes > 0).take(NAMED_PREFIXES);
+        let largest = Vec::from_iter(largest.map(|it| {
+            let name = if it.name.is_empty() { "(no folder)" } else { &it.name };
+            format!(
+                "{name} has {}, of which {} are history",
+                human_bytes(it.total_bytes),
+                human_bytes(it.history_bytes)
+            )
+        }));
+        let largest = if largest.is_empty() { String::new() } else { format!(" ({})", largest.join("; ")) };
+        let advice = format!("First note what has grown, which a compaction hides{largest}");
+        if !self.best.is_etcd() {
+            finding.run(&advice, self.ctl("du"));
         }
     }
 
@@ -360,5 +403,5 @@ fn quota(member: &Member) -> u64 {
 }
 
 fn is_near_quota(member: &Member) -> bool {
-    quota(member) > 0 && member.status.db_size_bytes >= quota(member) / 100 * HIGH_QUOTA_PERCENT
+    quota(member) > 0 && member.status.facts.db_size_bytes >= quota(member) / 100 * HIGH_QUOTA_PERCENT
 }

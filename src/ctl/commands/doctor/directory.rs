@@ -4,12 +4,11 @@
 use std::path::{Path, PathBuf};
 
 use lockstep_core::member::boot::STORE_PATH;
-use lockstep_core::member::membership::replica;
 use lockstep_core::member::repair::Obstacle;
 use lockstep_core::member::repair::files::LEFT_OUT_PATH;
 use lockstep_host::golang::human_bytes;
 
-use super::facts::{Listed, Member, Status, Waiting};
+use super::facts::Member;
 use super::finding::Severity::{Critical, Info, Warning};
 use super::finding::{CREDENTIALS, Findings, Kind, Next, RECENT_REPAIR_S, Shell, Step, When, quoted};
 use super::inspect::{Directory, Fault};
@@ -17,6 +16,9 @@ use super::steps::Dirs;
 use super::view::View;
 use super::{plan, safety};
 use crate::offline::salvage::ASIDE_DIR;
+use lockstep_core::member::life_cycle::recovery::{Facts, Page, Settings};
+use lockstep_core::member::repair::boot_repair::Waiting;
+use lockstep_host::report::{Listed, Report};
 
 /// The size of a segment of the log. A member prepares the next one while it fills one.
 const SEGMENT_BYTES: u64 = 64 << 20;
@@ -26,15 +28,8 @@ const REMOVED: &str = "The member was removed from its cluster, and does not sta
 pub(super) fn member(facts: &Directory, name: String, peer_urls: Vec<String>) -> Member {
     let remains = &facts.remains;
     let hex = |id: u64| if id == 0 { String::new() } else { format!("{id:x}") };
-    let mut members = Vec::from_iter(remains.membership.members().cloned().map(|member| Listed {
-        id: hex(member.id),
-        name: member.name,
-        client_urls: member.client_urls,
-        peer_urls: member.peer_urls,
-        is_learner: member.is_learner,
-        is_replica: replica::is_replica(&remains.membership, member.id),
-        ..Listed::default()
-    }));
+    let mut members =
+        Vec::from_iter(remains.membership.members().map(|member| Listed::of(&remains.membership, member)));
     if members.is_empty() && remains.member_id != 0 {
         let peer = |url: &String| Listed { name: url.clone(), peer_urls: vec![url.clone()], ..Listed::default() };
         members.push(Listed { id: hex(remains.member_id), ..Listed::default() });
@@ -50,28 +45,34 @@ pub(super) fn member(facts: &Directory, name: String, peer_urls: Vec<String>) ->
         Fault::Store(_) => Some(Obstacle::Store),
         _ => None,
     });
-    let status = Status {
-        cluster_id: hex(remains.cluster_id),
-        member_id: hex(remains.member_id),
+    let page = Page {
         last_term: remains.last_term,
         last_index: remains.last_index,
         revision: remains.revision,
-        history: Some(facts.history.to_string()),
-        history_began: facts.history.beginning().to_owned(),
         waiting: kinds.min().map(|kind| Waiting { kind, ..Waiting::default() }),
-        disk_free_bytes: facts.free_bytes.first().map(|(_, free)| *free),
+        ..Page::default()
+    };
+    let settings = Settings {
         // A store is fetched only from noted peers, and not if that could undo a restore.
         auto_repair: !facts.peer_urls.is_empty() && !facts.is_fresh_restore,
         data_dir: Some(facts.data_dir.clone()),
         wal_dir: facts.wal_dir.clone(),
-        members,
         name,
         peer_urls,
-        ..Status::default()
+        ..Settings::default()
+    };
+    let disk_free_bytes = facts.free_bytes.first().map(|(_, free)| *free);
+    let status = Report {
+        cluster_id: hex(remains.cluster_id),
+        member_id: hex(remains.member_id),
+        members,
+        facts: Facts { settings, disk_free_bytes, ..Facts::of_history(facts.history) },
+        ..Report::default()
     };
     let (has_no_files, aside) = (!facts.has_member_dir, facts.aside.clone());
     Member {
         status,
+        page,
         is_stopped: true,
         has_no_files,
         is_fresh_restore: facts.is_fresh_restore,
@@ -153,12 +154,20 @@ pub(super) fn judge(
 /// If the files are a running member's, and the flags are another member's, then the flags tell who this is.
 pub(super) fn unmask_clone(own: &mut Member, peers: &[Member], found: &mut Findings) {
     let Some(original) = peers.iter().find(|peer| peer.status.member_id == own.status.member_id) else { return };
-    let is_other = |listed: &Listed| listed.id != own.status.member_id && listed.has_peer_url(&own.status.peer_urls);
+    let is_other =
+        |listed: &Listed| listed.id != own.status.member_id && listed.has_peer_url(&own.settings().peer_urls);
     if original.status.members.iter().any(is_other) {
-        let Status { name, peer_urls, data_dir, wal_dir, disk_free_bytes, .. } = std::mem::take(&mut own.status);
-        found.plan(Critical, "damage", &name, &format!("Its files are a copy of those of {}.", original.name()));
+        let Facts { settings, disk_free_bytes, .. } = std::mem::take(&mut own.status).facts;
+        found.plan(
+            Critical,
+            "damage",
+            &settings.name,
+            &format!("Its files are a copy of those of {}.", original.name()),
+        );
         let waiting = Some(Waiting { kind: Obstacle::Clone, ..Waiting::default() });
-        own.status = Status { name, peer_urls, data_dir, wal_dir, disk_free_bytes, waiting, ..Status::default() };
+        own.page = Page { waiting, ..Page::default() };
+        own.status.facts =
+            Facts { settings: Settings { auto_repair: false, ..settings }, disk_free_bytes, ..Facts::default() };
     }
 }
 

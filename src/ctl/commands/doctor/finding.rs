@@ -13,6 +13,7 @@ use crate::flags::Flags;
 
 /// A repair within this time suggests that the disk is failing.
 pub(super) const RECENT_REPAIR_S: u64 = 86_400;
+pub(super) const RENEW: &str = "Renew the file in its --cert-file where the CA's key is; the member needs no restart";
 pub(super) const CREDENTIALS: &str = "Repeat this with the --cacert, --cert, --key or --user of root";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

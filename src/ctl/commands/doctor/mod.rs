@@ -2,7 +2,6 @@
 //!
 //! ```text
 //! facts      what is known about the members
-//! survey     asks the running ones
 //! data       reads at them, and compares their hashes
 //! inspect    reads a data directory
 //! view       sorts the members by history
@@ -29,7 +28,6 @@ mod plan;
 mod report;
 mod safety;
 mod steps;
-mod survey;
 mod view;
 
 use std::path::{Path, PathBuf};
@@ -38,7 +36,7 @@ use lockstep_host::text::time::unix_ms;
 use serde_json::json;
 
 use self::facts::{ARCHIVE_URL, Cluster, Member, distinct};
-use self::finding::{CREDENTIALS, Finding, Findings, Severity, Shell};
+use self::finding::{CREDENTIALS, Finding, Findings, RENEW, Severity, Shell};
 use self::inspect::{Directory, Fault};
 use self::report::Report;
 use self::view::View;
@@ -49,6 +47,7 @@ use crate::flags::{Flags, Kind, flag};
 use crate::offline::backups;
 use crate::printer::Format;
 use crate::progress::waiting;
+use crate::survey::{self, Scope};
 use crate::tree::Command;
 use crate::{Action, Context, Failure, code, emit, leaf, missing};
 
@@ -110,10 +109,13 @@ fn run(context: &mut Context) -> Result<(), Failure> {
 
 fn of_cluster(context: &mut Context, shell: &Shell) -> Result<Report, Failure> {
     let mut settings = Settings { report: |_| {}, ..Settings::read(context)? };
-    let mut facts = block_on(waiting("examining the members", survey::take(&mut settings, &context.flags)));
+    let found =
+        block_on(waiting("examining the members", survey::take(&mut settings, &context.flags, Scope::Examination)));
+    let mut facts = Cluster::of(found, settings.endpoints.clone());
     let Some(view) = View::of(&facts) else {
         let errors = Vec::from_iter(facts.silent.iter().map(|(endpoint, why)| format!("{endpoint}: {why}"))).join("; ");
         let advice = match facts.refusal() {
+            _ if facts.expired().next().is_some() => format!("a certificate has expired. {RENEW}: see `pki renew`"),
             Some(_) => format!("members run, but do not admit this client. {CREDENTIALS}"),
             None => format!("{NO_ANSWER}. {}", shell.if_it_exits(&facts.given)),
         };
@@ -123,9 +125,9 @@ fn of_cluster(context: &mut Context, shell: &Shell) -> Result<Report, Failure> {
     facts.data = block_on(waiting("comparing the data of the members", data::examine(&settings, &view)));
     // A read or a hash may have met damage of which the member did not know.
     if facts.data.obstacle.is_some() || !facts.data.failed_reads.is_empty() {
-        let later = block_on(survey::take(&mut settings, &context.flags));
+        let later = block_on(survey::take(&mut settings, &context.flags, Scope::Examination));
         if !later.members.is_empty() {
-            facts = Cluster { data: facts.data, ..later };
+            (facts.members, facts.silent) = (later.members, later.silent);
         }
     }
     Ok(judge_cluster(&facts, shell, unix_ms() / 1_000))
@@ -143,7 +145,7 @@ fn of_directory(context: &mut Context, shell: &Shell, data_dir: PathBuf) -> Resu
     };
     let mut own = directory::member(&files, flags.text("name"), flags.list("initial-advertise-peer-urls"));
     let archive = Some(flags.text("archive-url")).filter(|url| !url.is_empty());
-    own.status.archive_settings = archive.map(|url| [(ARCHIVE_URL.to_owned(), url)].into());
+    own.page.archive = archive.map(|url| [(ARCHIVE_URL.to_owned(), url)].into());
     let mut found = Findings::default();
     let folder = dir(flags, "backup-dir")?.filter(|_| !own.is_intact());
     let backup = folder.and_then(|folder| newest_backup(&folder, files.remains.cluster_id, &mut found));
@@ -180,7 +182,7 @@ fn ask_peers(context: &mut Context, files: &Directory, own: &Member) -> Result<C
         urls.extend(block_on(survey::client_urls(&settings, &files.peer_urls)));
     }
     settings.endpoints = distinct(given.iter().chain(&urls));
-    Ok(Cluster { given, ..block_on(survey::take(&mut settings, flags)) })
+    Ok(Cluster::of(block_on(survey::take(&mut settings, flags, Scope::Examination)), given))
 }
 
 fn judge_cluster(facts: &Cluster, shell: &Shell, now_s: u64) -> Report {
@@ -200,7 +202,7 @@ fn judge_directory(
     now_s: u64,
 ) -> Report {
     // The log of a waiting member names this command, too.
-    let waits_here = |it: &Member| !it.runs() && it.status.data_dir.as_ref() == Some(&files.data_dir);
+    let waits_here = |it: &Member| !it.runs() && it.settings().data_dir.as_ref() == Some(&files.data_dir);
     if files.faults.contains(&Fault::Running) && facts.members.iter().any(waits_here) {
         return judge_cluster(&facts, shell, now_s);
     }

@@ -9,10 +9,11 @@ use lockstep_core::member::membership;
 use lockstep_core::member::repair::Obstacle;
 use lockstep_core::member::repair::rejoin::{Blocker, is_to_be_promoted};
 
-use super::facts::{Listed, Member};
+use super::facts::Member;
 use super::finding::{Kind, Loss, Next, Shell, Step, When};
 use super::steps::Steps;
 use super::view::View;
+use lockstep_host::report::Listed;
 
 const WAIT: &str = "Wait, and do not restart it. Its log shows the progress";
 const COMPACTED: &str = "Earlier revisions of the keys, so watchers must read again.";
@@ -55,7 +56,7 @@ fn keeping(view: &View, shell: &Shell, now_s: u64, instead: Option<(String, Next
         return Some(Next::new(summary, vec![Step::start(stopped.name(), Vec::new())]));
     }
     let next = if view.serves() { planner.with_quorum(faulty)? } else { planner.without_quorum() };
-    let misses_log = |it: &&Member| it.status.waiting.as_ref().is_some_and(|waiting| waiting.is_log_missing);
+    let misses_log = |it: &&Member| it.page.waiting.as_ref().is_some_and(|waiting| waiting.is_log_missing);
     if let Some(member) = view.all().find(misses_log).filter(|_| !view.serves()) {
         return Some(find_log(member.name(), next));
     }
@@ -77,7 +78,7 @@ pub(super) fn find_log(member: &str, otherwise: Next) -> Next {
 impl Planner<'_> {
     /// A late mount or a restore has put files there that nobody has examined, so they are never moved aside.
     fn restart_on_other_files(&self) -> Option<Next> {
-        let members = Vec::from_iter(self.view.all().filter(|member| member.status.are_files_replaced));
+        let members = Vec::from_iter(self.view.all().filter(|member| member.status.facts.are_files_replaced));
         let newest = members.iter().max_by_key(|member| member.revision())?;
         let only_at = Vec::from_iter(members.iter().map(|member| member.name().to_owned()));
         let (names, revision) = (only_at.join(", "), newest.revision());
@@ -105,13 +106,13 @@ impl Planner<'_> {
     /// The repairs that a member makes itself. A replacement by hand would interrupt them.
     fn self_repair(&self, faulty: &Member) -> Option<Next> {
         let (view, name, status) = (self.view, faulty.name(), &faulty.status);
-        let has_space = status.log_disk_free_bytes.is_some_and(|free| free >= LOG_REPAIR_BYTES);
-        let is_store_sound = !faulty.is_damaged() && status.files_lost.is_none();
-        if status.store_damage.is_some() && is_store_sound && !faulty.refuses_calls {
+        let has_space = status.facts.log_disk_free_bytes.is_some_and(|free| free >= LOG_REPAIR_BYTES);
+        let is_store_sound = !faulty.is_damaged() && status.facts.files_lost.is_none();
+        if status.facts.store_damage.is_some() && is_store_sound && !faulty.refuses_calls {
             return Some(Next::new(format!("Rewrite the store of {name} from its cache"), self.steps.rewrite(faulty)));
         }
-        if status.log_damage.is_some()
-            && status.auto_repair
+        if status.facts.log_damage.is_some()
+            && status.facts.settings.auto_repair
             && status.leader_id.is_some()
             && is_store_sound
             && has_space
@@ -119,17 +120,22 @@ impl Planner<'_> {
             let wait = Step::new(Kind::Wait, "Wait for some seconds, and do not restart it");
             return Some(Next::new(format!("Let {name} release the damaged part of its log"), vec![wait]));
         }
-        let sponsors = |peer: &Member| peer.status.auto_rejoin && peer.status.repairs_refused.is_none();
+        let sponsors = |peer: &Member| peer.settings().auto_rejoin && peer.status.facts.repairs_refused.is_none();
         let is_wanted = faulty.is_empty() || view.rival_of(faulty).is_none() && view.entry_of(faulty).is_some();
-        if status.auto_rejoin && !faulty.runs() && is_wanted && view.serves() && view.sound_voters().any(sponsors) {
+        if status.facts.settings.auto_rejoin
+            && !faulty.runs()
+            && is_wanted
+            && view.serves()
+            && view.sound_voters().any(sponsors)
+        {
             let wait = Next::new(format!("Let {name} repair itself"), vec![Step::new(Kind::Wait, WAIT)]);
             return Some(self.free_learner_place(faulty).unwrap_or(wait));
         }
-        let helps = |peer: &Member| peer.status.auto_repair && peer.status.repairs_refused.is_none();
+        let helps = |peer: &Member| peer.settings().auto_repair && peer.status.facts.repairs_refused.is_none();
         let is_of_store =
-            status.waiting.as_ref().map_or(faulty.is_damaged(), |waiting| waiting.kind == Obstacle::Store);
-        let belongs = view.rival_of(faulty).is_none() && !view.is_removed(faulty) && status.log_damage.is_none();
-        if !(is_of_store && belongs && status.auto_repair && view.sound_voters().any(helps)) {
+            faulty.page.waiting.as_ref().map_or(faulty.is_damaged(), |waiting| waiting.kind == Obstacle::Store);
+        let belongs = view.rival_of(faulty).is_none() && !view.is_removed(faulty) && status.facts.log_damage.is_none();
+        if !(is_of_store && belongs && status.facts.settings.auto_repair && view.sound_voters().any(helps)) {
             return None;
         }
         let step = match faulty.is_stopped {
@@ -141,7 +147,7 @@ impl Planner<'_> {
 
     /// `None` unless a learner that will not ask for a vote keeps the faulty member from rejoining.
     fn free_learner_place(&self, faulty: &Member) -> Option<Next> {
-        faulty.status.waiting.as_ref().filter(|waiting| !waiting.blocked_at(Blocker::LearnerLimit).is_empty())?;
+        faulty.blocked_at(Blocker::LearnerLimit).first()?;
         let is_rejoining = |it: &Listed| self.has_rejoined(it) && self.view.runs(it);
         let learner = self.view.learners().find(|it| !faulty.is_in_place_of(it) && !is_rejoining(it))?;
         let remove = Step { kind: Kind::Manual, ..self.steps.remove(learner) };
@@ -181,7 +187,7 @@ impl Planner<'_> {
     fn promote(&self, learner: &Listed) -> Next {
         let name = learner.name();
         let promote = Next::new(format!("Give {name} its vote"), vec![self.steps.promote(&learner.id)]);
-        let rejoins = self.view.member(&learner.id).is_some_and(|member| member.status.auto_rejoin);
+        let rejoins = self.view.member(&learner.id).is_some_and(|member| member.settings().auto_rejoin);
         if !(rejoins && self.has_rejoined(learner)) {
             return promote;
         }
@@ -210,7 +216,7 @@ impl Planner<'_> {
         // A cluster that has returned to an old copy does not list the members that were added later.
         let is_ahead =
             view.entry_of(faulty).is_none() && view.sound_voters().all(|it| faulty.revision() > it.revision());
-        let has_lost_files = faulty.status.files_lost.is_some();
+        let has_lost_files = faulty.status.facts.files_lost.is_some();
         if view.rival_of(faulty).is_none() && (view.differs(faulty) || is_ahead || has_lost_files) {
             let kept = if has_lost_files { "The first step saves it" } else { "Its files are kept" };
             loss.add(&format!("Whatever only {name} has. {kept}."));
@@ -263,7 +269,7 @@ impl Planner<'_> {
         }
         if silent.is_empty() {
             // A member that has just begun to wait is still reading its files.
-            let is_reading = |it: &&Member| !it.is_stopped && !it.runs() && !it.is_empty() && it.status.last_index == 0;
+            let is_reading = |it: &&Member| !it.is_stopped && !it.runs() && !it.is_empty() && it.page.last_index == 0;
             let Some(name) = view.all().find(is_reading).map(Member::name) else { return self.new_cluster() };
             let wait =
                 Next::new(format!("Let {name} find out how far its files go"), vec![Step::new(Kind::Wait, "Wait")]);
@@ -289,7 +295,8 @@ impl Planner<'_> {
     /// A member whose files are gone acknowledges nothing.
     fn can_commit(&self) -> bool {
         let view = self.view;
-        let mute = view.running().filter(|member| view.votes(member) && member.status.files_lost.is_some()).count();
+        let mute =
+            view.running().filter(|member| view.votes(member) && member.status.facts.files_lost.is_some()).count();
         view.running_voters() >= view.needed() + mute
     }
 
@@ -303,7 +310,7 @@ impl Planner<'_> {
     fn new_cluster(&self) -> Next {
         let view = self.view;
         let copies = || view.kept.0.iter().copied().filter(|member| !member.is_empty());
-        let is_usable = |member: &&Member| member.runs() && view.is_sound(member) && !member.status.is_leaving;
+        let is_usable = |member: &&Member| member.runs() && view.is_sound(member) && !member.page.is_leaving;
         let sound = best_copy(copies().filter(is_usable), |member| Candidate {
             last: member.last(),
             is_learner: !view.votes(member),
@@ -311,8 +318,8 @@ impl Planner<'_> {
         });
         // A damaged log may not show its last term.
         let is_ahead = |member: &&Member| {
-            let has_more = |sound: &Member| match member.status.last_term {
-                0 => member.status.last_index > sound.status.last_index,
+            let has_more = |sound: &Member| match member.page.last_term {
+                0 => member.page.last_index > sound.page.last_index,
                 _ => member.last() > sound.last(),
             };
             sound.is_none_or(|sound| has_more(sound) || member.revision() > sound.reach())
@@ -327,7 +334,7 @@ impl Planner<'_> {
         let shows_log = |member: &Member| {
             let may_lack_end =
                 member.waits_as(Obstacle::OldCopy) || member.waits_as(Obstacle::Log) || member.aside.is_some();
-            member.status.last_index > 0 && !may_lack_end && member.status.log_damage.is_none()
+            member.page.last_index > 0 && !may_lack_end && member.status.facts.log_damage.is_none()
         };
         let is_known = |member: &Member| shows_log(member) || is_usable(&member) && std::ptr::eq(member, source);
         let is_unknown = |listed: &&Listed| !copies().any(|it| it.is_in_place_of(listed) && is_known(it));
@@ -343,7 +350,9 @@ impl Planner<'_> {
                 loss.add("IF A VOLUME IS ONLY NOT MOUNTED, mount it and restart its member instead.");
             }
         }
-        if source.status.files_lost.is_some() || source.status.store_damage.is_some() && !source.is_damaged() {
+        if source.status.facts.files_lost.is_some()
+            || source.status.facts.store_damage.is_some() && !source.is_damaged()
+        {
             // Of its log, a snapshot has only what is applied.
             let source = view.running().filter(|it| !it.is_damaged()).max_by_key(|it| it.revision()).unwrap_or(source);
             let summary = format!("Save the data of {} while it runs, and make a new cluster of it", source.name());
@@ -385,7 +394,7 @@ impl Planner<'_> {
         let mut loss = Loss::default();
         for side in self.view.rivals.iter().filter(|side| side.0.iter().any(|member| is_given_up(member))) {
             let (theirs, ours, names) = (side.describe(), self.view.kept.describe(), side.names());
-            let has_files = side.0.iter().all(|member| member.status.files_lost.is_none());
+            let has_files = side.0.iter().all(|member| member.status.facts.files_lost.is_none());
             let kept = if has_files { "the files are kept" } else { "the steps save it" };
             loss.add(&format!("Whatever only {theirs} has; {kept}. The history of {ours} goes on."));
             if side.serves() {

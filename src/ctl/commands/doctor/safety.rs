@@ -1,18 +1,25 @@
 //! Judges whether a cluster has one history, equal data, and the voters that its size promises. The cures of these
 //! findings depend on each other, so [`plan`](super::plan) chooses one for all of them.
 
+use crate::survey::Silence;
 use lockstep_core::member::repair::Obstacle;
 
-use super::facts::{Listed, Member};
+use super::facts::Member;
 use super::finding::Severity::{Critical, Info, Warning};
-use super::finding::{Findings, Kind, Shell, Step, quoted};
+use super::finding::{Findings, Kind, RENEW, Shell, Step, quoted};
 use super::view::{Side, View};
+use lockstep_host::report::Listed;
 
 pub(super) fn judge(view: &View, shell: &Shell, found: &mut Findings) {
     for Member { endpoint, status, .. } in &view.unrelated {
         let text = format!("{endpoint} belongs to cluster {}, not to this one.", status.cluster_id);
         let list = shell.at(endpoint, "member list");
         found.add(Critical, "quorum", "", &text).cure("Correct the endpoints, or stop the other cluster", list);
+    }
+    for (endpoint, why) in view.cluster.expired() {
+        let name = view.listed().iter().find(|listed| listed.is_at(endpoint)).map_or(&**endpoint, Listed::name);
+        let finding = found.add(Critical, "certificates", name, &format!("Its certificate has expired: {why}."));
+        finding.cure(RENEW, "lockstepctl pki renew FILE".to_owned());
     }
     histories(view, found);
     quorum(view, shell, found);
@@ -21,7 +28,7 @@ pub(super) fn judge(view: &View, shell: &Shell, found: &mut Findings) {
     unlisted_strangers(view, found);
     voters(view, found);
     replicas(view, found);
-    for member in view.running().filter(|member| member.status.force_new_cluster && view.listed().len() > 1) {
+    for member in view.running().filter(|member| member.settings().force_new_cluster && view.listed().len() > 1) {
         let (name, flags) = (member.name(), ["--force-new-cluster=false", "--force-new-cluster-bump-amount=0"]);
         let text =
             "It was started with --force-new-cluster. The flag is left over, and would be ignored in a real recovery.";
@@ -29,7 +36,7 @@ pub(super) fn judge(view: &View, shell: &Shell, found: &mut Findings) {
         found.add(Warning, "quorum", name, text).cure = vec![Step::new(Kind::Stop, "Stop the member").on(name), start];
     }
     comparison(view, found);
-    for (endpoint, why) in view.stray_endpoints() {
+    for (endpoint, why) in view.stray_endpoints().filter(|(_, why)| Silence::of(why) != Silence::CertificateExpired) {
         let finding = found.plan(Warning, "access", "", &format!("{endpoint} does not answer: {why}."));
         let list = shell.at(&view.best.endpoint, "member list");
         finding.cure("Compare the endpoints with the members' client URLs", list);
@@ -82,7 +89,7 @@ fn quorum(view: &View, shell: &Shell, found: &mut Findings) {
 
 fn damage(view: &View, member: &Member, found: &mut Findings) {
     let mut add = |text: &str| _ = found.plan(Critical, "damage", member.name(), text);
-    if let Some(waiting) = &member.status.waiting {
+    if let Some(waiting) = &member.page.waiting {
         let what = match waiting.kind {
             Obstacle::Empty => "has no data",
             Obstacle::OldCopy => "has an old copy of its files",
@@ -95,14 +102,14 @@ fn damage(view: &View, member: &Member, found: &mut Findings) {
     if member.is_damaged() {
         add("Its store is damaged, and requests that need the lost data fail. Its log names the keys.");
     }
-    if let Some(why) = &member.status.log_damage {
+    if let Some(why) = &member.status.facts.log_damage {
         add(&format!("Its write-ahead log is damaged, so it would not start again: {why}."));
     }
-    if let Some(why) = member.status.store_damage.as_ref().filter(|_| !member.is_damaged()) {
+    if let Some(why) = member.status.facts.store_damage.as_ref().filter(|_| !member.is_damaged()) {
         add(&format!("It serves from its cache, but would not start again: {why}."));
     }
-    if let Some(why) = &member.status.files_lost {
-        add(&match member.status.are_files_replaced {
+    if let Some(why) = &member.status.facts.files_lost {
+        add(&match member.status.facts.are_files_replaced {
             true => format!("It refuses writes, because other files are in the place of its own: {why}."),
             false => {
                 format!("It refuses writes, and a restart loses its data, unless its files are moved back: {why}.")
@@ -128,6 +135,9 @@ fn absent(view: &View, shell: &Shell, found: &mut Findings) {
         };
         let error = view.cluster.silent.iter().find(|(endpoint, _)| listed.is_at(endpoint));
         let why = error.map_or("its client URL leads to another member", |(_, why)| why.as_str());
+        if Silence::of(why) == Silence::CertificateExpired {
+            continue;
+        }
         if view.runs(listed) {
             let text = format!("Its peers reach it, but it could not be examined at {url}: {why}.");
             let finding = found.add(Warning, "access", name, &text);
@@ -148,7 +158,7 @@ fn absent(view: &View, shell: &Shell, found: &mut Findings) {
 /// Such a caller may have the data that these members lost before they began empty, or serve that of before a restore.
 fn unlisted_strangers(view: &View, found: &mut Findings) {
     let known = Vec::from_iter(view.all().map(|it| &it.status.member_id).chain(view.listed().iter().map(|it| &it.id)));
-    let mut ids = view.running().flat_map(|member| &member.status.strangers).map(|stranger| &stranger.member_id);
+    let mut ids = view.running().flat_map(|member| &member.status.facts.strangers).map(|stranger| &stranger.member_id);
     let Some(id) = ids.find(|id| !known.contains(id)) else { return };
     let finding = found.add(Warning, "history", id, "It is no member, has another history, and calls this cluster.");
     finding.advise("Repeat this with its client URL in --endpoints, too: it may have data that the cluster lacks");
@@ -186,7 +196,7 @@ fn voters(view: &View, found: &mut Findings) {
 fn replicas(view: &View, found: &mut Findings) {
     for member in view.running() {
         let (name, status) = (member.name(), &member.status);
-        if status.replica && view.votes(member) {
+        if status.facts.settings.replica && view.votes(member) {
             let text = "It is a voter, and still has --replica. If it has to rejoin, it returns without its vote.";
             found.add(Warning, "replicas", name, text).advise("Remove the flag from its configuration, and restart it");
         } else if view.is_replica(&status.member_id) {

@@ -10,10 +10,11 @@ use lockstep_core::member::repair::Obstacle;
 use lockstep_host::golang::human_bytes;
 
 use super::directory::wanted_bytes;
-use super::facts::{Listed, Member, utc};
+use super::facts::{Member, utc};
 use super::finding::{Kind, Loss, Next, Shell, Step, When, quoted};
 use super::view::View;
 use crate::offline::directory::MEMBER;
+use lockstep_host::report::Listed;
 
 pub(super) const ASIDE: &str = "aside";
 /// A server refuses changes of the membership until it has been connected to its peers for so long.
@@ -65,7 +66,7 @@ impl Steps<'_> {
             || entry.is_none_or(|it| it.name.is_empty()) && (faulty.is_replica() || view.is_of_former_site(faulty));
         let mut steps = Vec::from_iter(self.keep_open_files(faulty));
         let wanted = wanted_bytes(self.helper().store_bytes());
-        if let Some(free) = faulty.status.disk_free_bytes.filter(|free| *free < wanted) {
+        if let Some(free) = faulty.status.facts.disk_free_bytes.filter(|free| *free < wanted) {
             let advice = format!("Free {} on its disk, for new files beside the old ones", human_bytes(wanted - free));
             steps.push(Step::new(Kind::Manual, &advice).on(name));
         }
@@ -100,7 +101,7 @@ impl Steps<'_> {
             "--initial-cluster-state=existing".to_owned(),
             format!("--initial-cluster={}", Vec::from_iter(members).join(",")),
         ];
-        flags.extend((is_replica || faulty.status.replica).then(|| format!("--replica={is_replica}")));
+        flags.extend((is_replica || faulty.settings().replica).then(|| format!("--replica={is_replica}")));
         steps.push(match urls.is_empty() || others.iter().any(|other| other.peer_urls.is_empty()) {
             true => Step::start(name, Vec::new()).noting("It needs the settings that were printed"),
             false => Step::start(name, flags),
@@ -116,7 +117,7 @@ impl Steps<'_> {
     pub(super) fn recover(&self, source: &Member) -> Vec<Step> {
         let (name, mut steps) = (source.name(), self.stop_others(source));
         // `cluster recover` needs root, who cannot log in with a password now, and a member without a leader.
-        if source.status.archive_settings.is_none() || source.status.leader_id.is_some() {
+        if source.page.archive.is_none() || source.status.leader_id.is_some() {
             let flags = vec!["--force-new-cluster".to_owned()];
             steps.extend(stop(source));
             steps.push(Step::start(name, flags).noting("Do not leave it in its configuration"));
@@ -141,7 +142,7 @@ impl Steps<'_> {
     pub(super) fn salvage(&self, source: &Member, sound: Option<&Member>, allows_auth_off: bool) -> Vec<Step> {
         let (dirs, mut steps) = (Dirs::of(source, self.now_s), Vec::new());
         let mut backup = source.backup.as_ref().map(|(file, _)| file.clone());
-        if let Some(sound) = sound.filter(|sound| sound.status.archive_settings.is_some() && !sound.refuses_calls) {
+        if let Some(sound) = sound.filter(|sound| sound.page.archive.is_some() && !sound.refuses_calls) {
             steps.push(self.save(sound, &dirs));
             backup = Some(dirs.snapshot());
         }
@@ -229,7 +230,7 @@ impl Steps<'_> {
 
     /// A stop closes deleted files for good. If the others run on old copies, these have writes that they lack.
     fn keep_open_files(&self, member: &Member) -> Option<Step> {
-        member.status.files_lost.as_ref()?;
+        member.status.facts.files_lost.as_ref()?;
         let dirs = Dirs::of(member, self.now_s);
         let step = pid_to_copy_from(member).map_or_else(|| self.save(member, &dirs), |pid| dirs.copy_open_files(pid));
         Some(step.noting("Skip this if it has exited"))
@@ -246,8 +247,8 @@ impl Steps<'_> {
     }
 
     fn has_place_for_learner(&self, others: &[&Listed]) -> bool {
-        others.iter().filter(|other| self.view.takes_learner_place(other)).count()
-            < self.helper().status.max_learners.unwrap_or(1)
+        (others.iter().filter(|other| self.view.takes_learner_place(other)).count() as u64)
+            < self.helper().settings().max_learners.unwrap_or(1)
     }
 
     fn settle(&self) -> Option<Step> {
@@ -266,8 +267,8 @@ impl Steps<'_> {
 impl<'a> Dirs<'a> {
     pub(super) fn of(member: &'a Member, now_s: u64) -> Dirs<'a> {
         let absolute = |dir: &'a Option<PathBuf>| dir.as_deref().filter(|dir| dir.is_absolute());
-        let data = absolute(&member.status.data_dir).unwrap_or(Path::new(UNKNOWN_DIR));
-        let wal = absolute(&member.status.wal_dir).filter(|wal| *wal != data.join(WAL_DIR));
+        let data = absolute(&member.settings().data_dir).unwrap_or(Path::new(UNKNOWN_DIR));
+        let wal = absolute(&member.settings().wal_dir).filter(|wal| *wal != data.join(WAL_DIR));
         Dirs { member, data, wal, now_s }
     }
 
@@ -291,7 +292,7 @@ impl<'a> Dirs<'a> {
     }
 
     /// Deleted files can be read through the process that has them open.
-    fn copy_open_files(&self, pid: u64) -> Step {
+    fn copy_open_files(&self, pid: u32) -> Step {
         let copy = quoted(self.stamped(self.data, "copy"));
         let command = format!(
             "(umask 077 && mkdir -p {copy} && cd {copy} && mkdir -p {SNAP_DIR} {WAL_DIR} && \
@@ -329,7 +330,7 @@ impl<'a> Dirs<'a> {
         }
         let (aside, member) = (quoted(self.stamped(self.data, ASIDE)), quoted(self.data.join(MEMBER)));
         let command = format!("mkdir -m 700 {aside} && mv {member} {aside}");
-        let is_there = self.member.status.files_lost.is_none();
+        let is_there = self.member.status.facts.files_lost.is_none();
         let command = if is_there { command } else { format!("if [ -e {member} ]; then {command}; fi") };
         Some(Vec::from_iter([command].into_iter().chain(self.log_aside_command())).join(" && "))
     }
@@ -377,9 +378,9 @@ impl<'a> Dirs<'a> {
 
 /// The process of a member whose lost files no snapshot can save. A snapshot needs a login, and a login with a password
 /// needs a quorum whose members have their files.
-fn pid_to_copy_from(member: &Member) -> Option<u64> {
-    let is_locked_out = member.status.archive_settings.is_none() || member.refuses_calls;
-    member.status.pid.filter(|_| is_locked_out && member.status.files_lost.is_some())
+fn pid_to_copy_from(member: &Member) -> Option<u32> {
+    let is_locked_out = member.page.archive.is_none() || member.refuses_calls;
+    member.settings().pid.filter(|_| is_locked_out && member.status.facts.files_lost.is_some())
 }
 
 fn restore_of(file: &Path) -> String {
@@ -391,7 +392,8 @@ fn restore_of(file: &Path) -> String {
 /// `None` for a member whose machine is lost.
 fn stop(member: &Member) -> Option<Step> {
     let advice = if member.is_stopped { "Stop its service, so that nothing restarts it" } else { "Stop the member" };
-    (!member.is_stopped || member.status.data_dir.is_some()).then(|| Step::new(Kind::Stop, advice).on(member.name()))
+    (!member.is_stopped || member.settings().data_dir.is_some())
+        .then(|| Step::new(Kind::Stop, advice).on(member.name()))
 }
 
 /// Leaves subdirectories where they are, such as `lost+found` and earlier files that were put aside.

@@ -2,7 +2,8 @@
 
 use lockstep_core::member::repair::Obstacle;
 
-use super::facts::{Cluster, Listed, Member, distinct};
+use super::facts::{Cluster, Member, distinct};
+use lockstep_host::report::Listed;
 
 /// The members of one history; never empty.
 pub(super) struct Side<'a>(pub Vec<&'a Member>);
@@ -24,7 +25,7 @@ impl<'a> Side<'a> {
         let best = self.0.iter().max_by_key(|member| {
             let status = &member.status;
             let knows = (!status.members.is_empty(), status.leader_id.is_some(), member.runs());
-            (knows, status.raft_term, member.leads(), status.commit_index, status.last_index)
+            (knows, status.raft_term, member.leads(), status.commit_index, member.page.last_index)
         });
         best.expect("a side has a member")
     }
@@ -38,7 +39,7 @@ impl<'a> Side<'a> {
     }
 
     pub(super) fn began(&self) -> &str {
-        &self.best().status.history_began
+        &self.best().status.facts.history_began
     }
 
     /// What this side has, such as `a, b (began empty, revision 7, has a quorum)`.

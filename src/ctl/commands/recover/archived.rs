@@ -15,7 +15,6 @@ use lockstep_core::ports::bucket::Error;
 use lockstep_host::archive::Archive;
 use lockstep_host::text::time;
 
-use super::probe::{PAUSE, Page, hex};
 use crate::Failure;
 use crate::commands::archive;
 use crate::commands::snapshot::failed;
@@ -24,6 +23,7 @@ use crate::offline::archive::QUIET_MS;
 use crate::offline::archive::restore::{self, CheckLost, Restored};
 use crate::offline::interrupt::Deferred;
 use crate::progress::Stages;
+use crate::survey::probe::{PAUSE, Page, hex};
 
 /// How long the archive must stand still. A cluster that takes writes uploads twice a second by default.
 const WATCH: Duration = Duration::from_secs(3);

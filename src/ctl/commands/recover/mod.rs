@@ -7,7 +7,6 @@
 //! ```
 
 mod archived;
-pub(super) mod probe;
 mod prober;
 
 use std::collections::BTreeSet;
@@ -20,7 +19,6 @@ use lockstep_core::member::summary::{Raised, Summary};
 use lockstep_host::text::time;
 
 use self::archived::{Archived, Position};
-use self::probe::{Answer, PAGE, PAUSE, Page};
 use self::prober::{Members, failure};
 use super::archive::{self, IDENTITY, INSTANCE};
 use super::confirm::{DRY_RUN, YES, confirm};
@@ -30,6 +28,7 @@ use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::archive::restore::{self, Restored};
 use crate::offline::interrupt::Deferred;
 use crate::progress::Stages;
+use crate::survey::probe::{self, Answer, PAGE, PAUSE, Page};
 use crate::tree::Command;
 use crate::{Action, Context, Failure, code, emit, leaf, missing, say_error};
 

@@ -7,10 +7,10 @@ use lockstep_core::member::life_cycle::recovery::{Answer, Prober, Refusal};
 use lockstep_core::member::repair::with_doctor;
 use tokio::time::timeout;
 
-use super::probe::{self, Link};
 use super::refused;
 use crate::client::{Settings, block_on};
 use crate::progress::waiting;
+use crate::survey::probe::{self, Link};
 use crate::{Failure, code};
 
 /// A site of replicas waits this long for the others, which allows for one lost SYN.
@@ -30,9 +30,10 @@ impl Prober for Members<'_> {
     }
 
     fn ask_quickly(&self, urls: &[String], replicas: &[String]) -> (Vec<Answer>, Vec<Option<bool>>) {
-        let verifying = join_all(replicas.iter().map(async |url| {
-            Some(timeout(TAKEOVER_LIMIT, probe::verify(self.0, url)).await.ok()?.ok()?["is_corrupt"] == true)
-        }));
+        let verifying =
+            join_all(replicas.iter().map(async |url| {
+                Some(timeout(TAKEOVER_LIMIT, probe::verify(self.0, url)).await.ok()?.ok()?.is_corrupt)
+            }));
         block_on(waiting("asking the members", join(self.ask_within(urls, TAKEOVER_LIMIT), verifying)))
     }
 

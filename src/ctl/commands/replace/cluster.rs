@@ -7,13 +7,14 @@ use lockstep_core::member::membership::DEFAULT_MAX_LEARNERS;
 use lockstep_core::member::repair::precheck::{self, Addition, Condition};
 use lockstep_core::member::repair::{Obstacle, with_doctor};
 use lockstep_host::golang::quote;
+use lockstep_host::report::Problem;
 use lockstep_proto::etcdserverpb::{Member, StatusResponse};
 
 use crate::client::{Client, Settings, block_on};
-use crate::commands::recover::probe::{self, Answer, Link, Page, hex};
 use crate::commands::replicas::Replicas;
 use crate::commands::snapshot::failed;
 use crate::progress::waiting;
+use crate::survey::probe::{self, Answer, Link, Page, hex};
 use crate::{Failure, say_error};
 
 /// A disk with less free space counts as full.
@@ -125,7 +126,9 @@ impl<'a> Cluster<'a> {
             store_bytes = store_bytes.max(status.db_size_in_use as u64);
         }
         // The change may go to any endpoint, and a process that waits on an empty disk is the new member.
-        let limits = self.pages(&self.settings.endpoints).map(|page| page.max_learners.unwrap_or(DEFAULT_MAX_LEARNERS));
+        let limits = self
+            .pages(&self.settings.endpoints)
+            .map(|page| page.facts.settings.max_learners.unwrap_or(DEFAULT_MAX_LEARNERS));
         let is_new =
             |page: &Page| urls == old.peer_ur_ls && page.waiting.as_ref().is_some_and(|it| it.kind == Obstacle::Empty);
         let replicas = self.replicas()?;
@@ -135,7 +138,7 @@ impl<'a> Cluster<'a> {
             learners: others.iter().filter(|other| is_in_the_way(other)).count() as u64,
             max_learners: limits.min().unwrap_or(DEFAULT_MAX_LEARNERS),
             store_bytes,
-            free_bytes: self.pages(&old.client_ur_ls).find(is_new).and_then(|page| page.disk_free_bytes),
+            free_bytes: self.pages(&old.client_ur_ls).find(is_new).and_then(|page| page.facts.disk_free_bytes),
         };
         // The old member's disk may have the only sound copy. The check reads the result of this verification.
         let voters = others.iter().filter(|other| !other.is_learner);
@@ -162,9 +165,11 @@ impl<'a> Cluster<'a> {
             // It may be of another history.
             _ if self.member(status.leader).is_none() => return Err("it has no leader".to_owned()),
             _ if status.errors.iter().any(is_corrupt) => Condition::Corrupt,
-            _ if status.errors.iter().any(|error| error.ends_with("store is damaged")) => Condition::Damaged,
+            _ if status.errors.iter().any(|error| Problem::of_status_error(error).is_loss_of_data()) => {
+                Condition::Damaged
+            }
             Some(page) if page.is_corrupt => Condition::Damaged,
-            Some(page) if page.disk_free_bytes.is_some_and(|bytes| bytes < FULL_BYTES) => Condition::Full,
+            Some(page) if page.facts.disk_free_bytes.is_some_and(|bytes| bytes < FULL_BYTES) => Condition::Full,
             _ => Condition::Sound,
         })
     }

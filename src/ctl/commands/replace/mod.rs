@@ -19,13 +19,13 @@ use self::cluster::{Cluster, Liveness, shown};
 use super::confirm::{DRY_RUN, YES, confirm};
 use super::import_check::shell_word;
 use super::member::{check_urls, start_settings};
-use super::recover::probe::{PAUSE, hex};
 use super::replicas;
 use super::snapshot::failed;
 use crate::client::{Client, Settings};
 use crate::flags::{Flags, Kind, flag};
 use crate::offline::interrupt::Deferred;
 use crate::progress::Stages;
+use crate::survey::probe::{PAUSE, hex};
 use crate::tree::Command;
 use crate::{Action, Context, Failure, code, emit, leaf, say_error};
 

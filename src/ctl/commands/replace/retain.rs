@@ -11,9 +11,9 @@ use super::cluster::{Cluster, shown};
 use super::{change, no_quorum};
 use crate::client::{Client, Settings};
 use crate::commands::confirm::{DRY_RUN, YES, confirm};
-use crate::commands::recover::probe::find_damage;
 use crate::commands::snapshot::failed;
 use crate::flags::{Kind, flag};
+use crate::survey::probe::find_damage;
 use crate::tree::Command;
 use crate::{Action, Context, Failure, code, emit, leaf, say_error};
 

@@ -4,33 +4,37 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use lockstep_host::golang::human_bytes;
+use lockstep_host::report::{CallersReport, Load, LoadReport, SizeReport};
 use lockstep_host::text::amount::leading;
-use serde_json::Value;
 
-use super::ask::{Answer, statuses};
-use super::table::{cut, line, ms, summary, text, wrap};
+use super::table::{cut, line, ms, plain, statuses, summary, wrap};
 use crate::printer::Rows;
+use crate::survey::Survey;
 
-pub(super) const HEAD: [&str; 6] = ["requests", "bytes", "time", "events", "name", "kind"];
+pub(super) const HEAD: [&str; 9] =
+    ["requests", "bytes", "written", "time", "events", "watches", "unread", "name", "kind"];
 pub(super) const MISSING: &str =
-    "callers are on the status page of Lockstep 0.3; it needs --enable-status-page, and a user with the role root";
-const KINDS: [(&str, &str); 3] = [("users", "user"), ("addresses", "address"), ("prefixes", "prefix")];
-const WIDTHS: [usize; 4] = [10, 8, 9, 10];
+    "callers are on Lockstep's status page; it needs --enable-status-page, and a user with the role root";
+const KINDS: [(Table, &str); 3] =
+    [(|it| &it.users, "user"), (|it| &it.addresses, "address"), (|it| &it.prefixes, "prefix")];
+const WIDTHS: [usize; 7] = [8, 8, 8, 8, 8, 7, 8];
 /// The rows for each measure.
 const SHOWN: usize = 4;
 
+type Table = fn(&CallersReport) -> &[LoadReport];
+
 /// What the members that tell about their callers say.
-pub(super) fn reports(answers: &[Answer]) -> impl Iterator<Item = &Value> {
-    statuses(answers).map(|status| &status["callers"]).filter(|callers| callers.is_object())
+pub(super) fn reports(answers: &Survey) -> impl Iterator<Item = &CallersReport> {
+    statuses(answers).filter(|status| status.version.is_some()).map(|status| &status.callers)
 }
 
-pub(super) fn lines(answers: &[Answer], width: usize) -> Vec<String> {
+pub(super) fn lines(answers: &Survey, width: usize) -> Vec<String> {
     let mut lines = vec![summary(answers)];
     let silent = statuses(answers).count() - reports(answers).count();
     if silent > 0 {
         lines.extend(wrap(&format!("! not counted: {silent} of the members; {MISSING}"), width));
     }
-    let covered_ms = reports(answers).filter_map(|callers| callers["covered_ms"].as_u64()).max();
+    let covered_ms = reports(answers).map(|callers| callers.covered_ms).max();
     lines.extend(covered_ms.map(|covered_ms| format!("the load of the last {} s", covered_ms.div_ceil(1_000))));
     let mut section = |head: &[&str], rows: Rows| {
         if !rows.is_empty() {
@@ -39,52 +43,39 @@ pub(super) fn lines(answers: &[Answer], width: usize) -> Vec<String> {
             lines.extend(rows.iter().map(|row| line(row, widths)));
         }
     };
-    for (field, kind) in KINDS {
-        section(&[&HEAD[..4], &[kind]].concat(), heaviest(answers, field));
+    for (table, kind) in KINDS {
+        section(&[&HEAD[..7], &[kind]].concat(), heaviest(answers, table));
     }
-    let largest = reports(answers).take(1).flat_map(|callers| list(&callers["largest"]));
-    let row = |row: &Value| vec![number(&row["keys"]).to_string(), human_bytes(number(&row["bytes"])), name(row)];
-    section(&["keys", "size", "largest prefix"], largest.map(row).collect());
+    let largest = reports(answers).take(1).flat_map(|callers| &callers.largest);
+    let row = |SizeReport { name, resource, keys, bytes, history_bytes, .. }: &SizeReport| {
+        vec![keys.to_string(), human_bytes(*bytes), human_bytes(*history_bytes), shown(name, resource.as_deref())]
+    };
+    section(&["keys", "size", "history", "largest prefix"], largest.map(row).collect());
     lines.iter().map(|line| cut(line, width)).collect()
 }
 
-pub(super) fn rows(answers: &[Answer]) -> Rows {
-    let of = |(field, kind): (&str, &'static str)| {
-        heaviest(answers, field).into_iter().map(|row| [row, vec![kind.to_owned()]].concat())
+pub(super) fn rows(answers: &Survey) -> Rows {
+    let of = |(table, kind): (Table, &'static str)| {
+        heaviest(answers, table).into_iter().map(|row| [row, vec![kind.to_owned()]].concat())
     };
     KINDS.into_iter().flat_map(of).collect()
 }
 
-fn heaviest(answers: &[Answer], field: &str) -> Rows {
-    let mut sums = BTreeMap::<String, [u64; 4]>::new();
-    for row in reports(answers).flat_map(|callers| list(&callers[field])) {
-        let measures = ["time_us", "bytes", "requests", "watch_events"].map(|measure| number(&row[measure]));
-        sums.entry(name(row))
-            .or_default()
-            .iter_mut()
-            .zip(measures)
-            .for_each(|(sum, more)| *sum = sum.saturating_add(more));
+fn heaviest(answers: &Survey, table: Table) -> Rows {
+    let mut sums = BTreeMap::<String, Load>::new();
+    for LoadReport { name, resource, load } in reports(answers).flat_map(table) {
+        sums.entry(shown(name, resource.as_deref())).or_default().add(*load);
     }
     let mut sums = Vec::from_iter(sums);
-    sums.sort_by_key(|(_, measures)| Reverse(*measures));
-    let row = |(name, [time_us, bytes, requests, events]): &(String, [u64; 4])| {
-        vec![requests.to_string(), human_bytes(*bytes), ms(*time_us as f64 / 1e3), events.to_string(), name.clone()]
-    };
-    leading(&sums, SHOWN, |(_, measures)| *measures).map(row).collect()
+    sums.sort_by_key(|(_, load)| Reverse(load.measures()));
+    let row = |(name, load): &(String, Load)| [&load.cells(ms)[..], std::slice::from_ref(name)].concat();
+    leading(&sums, SHOWN, |(_, load)| load.measures()).map(row).collect()
 }
 
-fn name(row: &Value) -> String {
-    match (text(&row["name"]), text(&row["resource"])) {
-        (name, _) if name.is_empty() => "(no folder)".to_owned(),
-        (name, resource) if resource.is_empty() => name,
-        (name, resource) => format!("{name}  ({resource})"),
+fn shown(name: &str, resource: Option<&str>) -> String {
+    match resource {
+        _ if name.is_empty() => "(no folder)".to_owned(),
+        None => plain(name),
+        Some(resource) => plain(&format!("{name}  ({resource})")),
     }
-}
-
-fn list(rows: &Value) -> impl Iterator<Item = &Value> {
-    rows.as_array().into_iter().flatten()
-}
-
-fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or(0)
 }

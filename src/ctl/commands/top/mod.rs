@@ -1,13 +1,11 @@
 //! `top`: the status of all members in one table, which is refreshed until the user leaves.
 //!
 //! ```text
-//! ask      asks the members
 //! table    lays out what they say
 //! callers  the same for --callers
 //! screen   the terminal: drawing, keys, and how it was before
 //! ```
 
-pub(super) mod ask;
 mod callers;
 mod screen;
 mod table;
@@ -15,15 +13,15 @@ mod table;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 
-use self::ask::{Answer, Members};
 use self::screen::Screen;
 pub(super) use self::table::plain;
 use crate::client::{Settings, block_on};
-use crate::flags::{Flag, Kind, flag};
+use crate::flags::{Flag, Flags, Kind, flag};
 use crate::printer::Format;
+use crate::survey::{self, Scope, Survey};
 use crate::{Context, Failure, code, emit, missing};
 
 pub(crate) static FLAGS: &[Flag] = &[
@@ -49,17 +47,16 @@ pub(crate) fn run(context: &mut Context) -> Result<(), Failure> {
     let mut settings = Settings::read(context)?;
     // A warning would spoil the table, which tells the same.
     settings.report = |_: &str| {};
-    let limit = settings.command_timeout;
-    let mut members = Members::new(settings, &context.flags, context.flags.bool("cluster"));
+    let scope = if context.flags.bool("cluster") { Scope::Cluster } else { Scope::Endpoints };
     let format = context.printer.format;
     let of_callers = context.flags.bool("callers");
     let lines = if of_callers { callers::lines } else { table::lines };
     if format == Format::Simple && !context.flags.bool("once") && std::io::stdout().is_terminal() {
-        block_on(live(&mut members, lines));
+        block_on(live(Settings { command_timeout: REFRESH, ..settings }, &context.flags, scope, lines));
         return Ok(());
     }
-    let answers = block_on(members.ask(limit));
-    if of_callers && callers::reports(&answers).count() == 0 && ask::statuses(&answers).count() > 0 {
+    let answers = block_on(survey::take(&mut settings, &context.flags, scope));
+    if of_callers && callers::reports(&answers).count() == 0 && !answers.members.is_empty() {
         return Err(Failure::new(code::ERROR, callers::MISSING));
     }
     match format {
@@ -69,24 +66,43 @@ pub(crate) fn run(context: &mut Context) -> Result<(), Failure> {
             emit((lines(&answers, columns).join("\n") + "\n").as_bytes());
         }
         _ => {
-            let json = Value::Array(answers.iter().map(Answer::json).collect());
+            let json = json_of(&answers);
             match of_callers {
                 true => context.printer.listing(&callers::HEAD, callers::rows(&answers), &json)?,
                 false => context.printer.listing(&table::HEAD, table::rows(&answers), &json)?,
             }
         }
     }
-    if answers.iter().any(|answer| answer.status.is_ok()) {
+    if !answers.members.is_empty() {
         return Ok(());
     }
-    for answer in &answers {
-        let why = answer.status.as_ref().err().map_or("", String::as_str);
-        missing::say(&answer.endpoint, &format!("{}: {why}", answer.endpoint));
-    }
+    answers.silent.iter().for_each(|(endpoint, why)| missing::say(endpoint, &format!("{endpoint}: {why}")));
     Err(Failure::new(code::BAD_CONNECTION, "no member has told its status"))
 }
 
-async fn live(members: &mut Members<'_>, lines: fn(&[Answer], usize) -> Vec<String>) {
+fn json_of(Survey { members, silent, asked }: &Survey) -> Value {
+    let answers = members.iter().map(|member| json!({ "endpoint": member.endpoint, "status": member.json }));
+    let errors = silent.iter().map(|(endpoint, why)| json!({ "endpoint": endpoint, "error": why }));
+    let mut all = Vec::from_iter(answers.chain(errors));
+    all.sort_by_key(|one| asked.iter().position(|endpoint| one["endpoint"] == *endpoint));
+    all.into()
+}
+
+/// Members that were found stay among the endpoints, so that the table outlives the given ones. They are forgotten
+/// when they are silent, and the others do not list them any more.
+async fn refresh(settings: &mut Settings, flags: &Flags, scope: Scope, given: usize) -> Survey {
+    let mut answers = survey::take(settings, flags, scope).await;
+    let Survey { members, silent, asked } = &mut answers;
+    let listed = Vec::from_iter(members.iter().flat_map(|member| &member.status.members));
+    let stays = |url: &String| listed.is_empty() || listed.iter().any(|member| member.is_at(url));
+    settings.endpoints.truncate(given);
+    settings.endpoints.extend(asked[given..].iter().filter(|url| stays(url)).cloned());
+    silent.retain(|(url, _)| settings.endpoints.contains(url));
+    answers
+}
+
+async fn live(mut settings: Settings, flags: &Flags, scope: Scope, lines: fn(&Survey, usize) -> Vec<String>) {
+    let given = settings.endpoints.len();
     let screen = Screen::open();
     let left = screen::left();
     tokio::pin!(left);
@@ -94,7 +110,7 @@ async fn live(members: &mut Members<'_>, lines: fn(&[Answer], usize) -> Vec<Stri
         let next = Instant::now() + REFRESH;
         tokio::select! {
             _ = &mut left => return,
-            answers = members.ask(REFRESH) => screen.draw(|columns| lines(&answers, columns)),
+            answers = refresh(&mut settings, flags, scope, given) => screen.draw(|columns| lines(&answers, columns)),
         }
         tokio::select! {
             _ = &mut left => return,

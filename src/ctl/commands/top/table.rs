@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use lockstep_host::golang::{human_bytes, quote};
-use serde_json::Value;
+use lockstep_host::report::{LatencyReport, Listed, Report, Severity, SlowReport};
 
-use super::ask::{Answer, members, statuses, texts, without_scheme};
 use crate::printer::{Rows, columns};
+use crate::survey::{Silence, Survey, host};
 
 pub(super) const HEAD: [&str; 8] = ["member", "role", "state", "behind", "data", "quota", "fsync p99", "apply p99"];
 /// With a space between the columns, these are 79.
@@ -21,7 +21,7 @@ const PRESENT_MS: u64 = 30_000;
 const UNKNOWN: &str = "-";
 
 /// The whole display, with lines of at most `width` columns.
-pub(super) fn lines(answers: &[Answer], width: usize) -> Vec<String> {
+pub(super) fn lines(answers: &Survey, width: usize) -> Vec<String> {
     let mut lines = vec![summary(answers)];
     lines.extend(backup(answers));
     lines.extend(problems(answers).iter().take(MOST_PROBLEMS).flat_map(|problem| wrap(&format!("! {problem}"), width)));
@@ -38,13 +38,14 @@ pub(super) fn lines(answers: &[Answer], width: usize) -> Vec<String> {
 }
 
 /// A row for each member, by name.
-pub(super) fn rows(answers: &[Answer]) -> Rows {
-    let mut rows: Rows = answers.iter().map(|answer| row(answer, answers)).collect();
+pub(super) fn rows(answers: &Survey) -> Rows {
+    let mut rows = Rows::from_iter(statuses(answers).map(|status| row(status, answers)));
+    rows.extend(answers.silent.iter().map(|(endpoint, why)| silent_row(endpoint, why, answers)));
     // Members of which no endpoint is known.
     let shown: BTreeSet<String> = rows.iter().map(|row| row[0].clone()).collect();
     let mut others = BTreeSet::new();
-    for member in statuses(answers).flat_map(members).filter(|member| texts(&member["client_urls"]).next().is_none()) {
-        let name = name_of(member);
+    for member in statuses(answers).flat_map(|status| &status.members).filter(|member| member.client_urls.is_empty()) {
+        let name = plain(member.name());
         if !shown.contains(&name) && others.insert(name.clone()) {
             let mut row = vec![UNKNOWN.to_owned(); HEAD.len()];
             (row[0], row[2]) = (name, "not started".to_owned());
@@ -55,88 +56,77 @@ pub(super) fn rows(answers: &[Answer]) -> Rows {
     rows
 }
 
-fn row(answer: &Answer, answers: &[Answer]) -> Vec<String> {
-    let unknown = || UNKNOWN.to_owned();
-    let status = match &answer.status {
-        Ok(status) => status,
-        Err(why) => {
-            // Look up the endpoint's member in the other members' answers.
-            let at = without_scheme(&answer.endpoint).trim_end_matches('/');
-            let is_here = |member: &&Value| texts(&member["client_urls"]).any(|url| without_scheme(url) == at);
-            let known = || statuses(answers).flat_map(members);
-            let member = known().find(is_here);
-            let state = match why.split_once(' ') {
-                Some(("dial", _)) => "unreachable",
-                Some(("etcdserver:", _)) => "refuses",
-                _ => "no answer",
-            };
-            let mut row = vec![unknown(); HEAD.len()];
-            row[0] = member.map_or_else(|| plain(at), name_of);
-            row[1] = member.and_then(role).map_or_else(unknown, plain);
-            row[2] = state.to_owned();
-            // Only the leader knows how far another member is.
-            let lag = known().filter(is_here).find_map(|member| member["lag_entries"].as_u64());
-            row[3] = lag.map_or_else(unknown, |lag| lag.to_string());
-            return row;
-        }
+pub(super) fn statuses(answers: &Survey) -> impl Iterator<Item = &Report> {
+    answers.members.iter().map(|member| &member.status)
+}
+
+/// The other members tell who is at the endpoint.
+fn silent_row(endpoint: &str, why: &str, answers: &Survey) -> Vec<String> {
+    let known = || statuses(answers).flat_map(|status| &status.members).filter(|member| member.is_at(endpoint));
+    let state = match Silence::of(why) {
+        Silence::Unreachable => "unreachable",
+        Silence::CertificateExpired => "expired",
+        Silence::Refused | Silence::OwnCertificateExpired => "refuses",
+        Silence::OtherTls | Silence::Unknown => "no answer",
     };
-    let id = status["member_id"].as_str().unwrap_or_default();
-    let of = |status| members(status).find(|member| member["id"].as_str() == Some(id));
-    let role = of(status).and_then(role).unwrap_or(UNKNOWN);
+    let mut row = vec![UNKNOWN.to_owned(); HEAD.len()];
+    row[0] = plain(known().next().map_or(host(endpoint), Listed::name));
+    row[1] = plain(known().next().map_or(UNKNOWN, role));
+    row[2] = state.to_owned();
+    // Only the leader knows how far another member is.
+    row[3] = known().find_map(|member| member.lag_entries).map_or_else(|| UNKNOWN.to_owned(), |lag| lag.to_string());
+    row
+}
+
+fn row(status: &Report, answers: &Survey) -> Vec<String> {
+    let (id, size) = (&status.member_id, status.facts.db_size_bytes);
+    let role = status.member(id).map_or(UNKNOWN, role);
     // The leader knows best how far a member is.
-    let leader = answers.iter().find(|answer| answer.member_id().is_some_and(|id| status["leader_id"] == id));
-    let leads = |answer: &&Answer| answer.status.as_ref().is_ok_and(|it| it["leader_id"] == it["member_id"]);
-    let leader = leader.or_else(|| answers.iter().find(leads).filter(|_| role == "replica"));
-    let lag = [leader.and_then(|leader| leader.status.as_ref().ok()), Some(status)].into_iter().flatten();
-    let lag = lag.filter_map(of).find_map(|member| member["lag_entries"].as_u64());
-    let lag = lag.filter(|lag| *lag > 0 || !status["leader_id"].is_null());
-    let (size, quota) = (status["db_size_bytes"].as_u64(), status["quota_bytes"].as_u64());
-    let percent = size.zip(quota).map(|(size, quota)| format!("{} %", size.saturating_mul(100) / quota.max(1)));
+    let leader = statuses(answers).find(|other| status.leader_id.as_ref() == Some(&other.member_id));
+    let leader = leader.or_else(|| statuses(answers).find(|other| other.leads() && role == "replica"));
+    let lag = leader.into_iter().chain([status]).find_map(|status| status.member(id)?.lag_entries);
+    let lag = lag.filter(|lag| *lag > 0 || status.leader_id.is_some());
+    let percent = status.quota_bytes.map(|quota| format!("{} %", size.saturating_mul(100) / quota.max(1)));
     vec![
-        if status["member_name"] == "" { plain(id) } else { text(&status["member_name"]) },
+        name_of(status),
         plain(role),
         state(status),
-        lag.map_or_else(unknown, |lag| lag.to_string()),
-        size.map_or_else(unknown, human_bytes),
-        percent.unwrap_or_else(unknown),
-        latency(status, "fsync_p99_ms"),
-        latency(status, "apply_p99_ms"),
+        lag.map_or_else(|| UNKNOWN.to_owned(), |lag| lag.to_string()),
+        human_bytes(size),
+        percent.unwrap_or_else(|| UNKNOWN.to_owned()),
+        latency(status, |point| point.fsync_p99_ms),
+        latency(status, |point| point.apply_p99_ms),
     ]
 }
 
-fn role(member: &Value) -> Option<&str> {
-    if member["is_replica"] == true { Some("replica") } else { member["role"].as_str() }
+fn role(member: &Listed) -> &str {
+    if member.is_replica { "replica" } else { &member.role }
 }
 
 /// The worst that a member says about itself.
-fn state(status: &Value) -> String {
-    let mut alarms = status["alarms"].as_array().into_iter().flatten();
-    match alarms.find(|alarm| alarm["member_id"] == status["member_id"]) {
-        _ if status["leader_id"].is_null() => "no leader".to_owned(),
-        Some(alarm) => text(&alarm["alarm"]),
-        None if status["damaged_rows"].as_u64() > Some(0) => "damaged".to_owned(),
-        None if !status["full_disk"].is_null() => "disk full".to_owned(),
-        None if !status["lag_reason"].is_null() => format!("lags: {}", text(&status["lag_reason"])),
-        None => "ok".to_owned(),
+fn state(status: &Report) -> String {
+    match status.alarms.iter().find(|alarm| alarm.member_id == status.member_id) {
+        _ if status.leader_id.is_none() => "no leader".to_owned(),
+        Some(alarm) => plain(&alarm.alarm),
+        None if status.damaged_rows > 0 => "damaged".to_owned(),
+        None if status.full_disk.is_some() => "disk full".to_owned(),
+        None => status.lag_reason.as_ref().map_or_else(|| "ok".to_owned(), |why| format!("lags: {}", plain(why))),
     }
 }
 
 /// The newest scheduled backup of all members. `None` if no member takes any.
-fn backup(answers: &[Answer]) -> Option<String> {
-    let scheduled = statuses(answers).filter(|status| status["backups"].is_object());
-    let status = scheduled.max_by_key(|&status| status["backups"]["last_time"].as_str())?;
-    let backups = &status["backups"];
-    let Some(time) = backups["last_time"].as_str() else { return Some("last backup: none yet".to_owned()) };
+fn backup(answers: &Survey) -> Option<String> {
+    let scheduled = statuses(answers).filter_map(|status| Some((status, status.backups.as_ref()?)));
+    let (status, backups) = scheduled.max_by_key(|&(_, backups)| &backups.last_time)?;
+    let Some(time) = &backups.last_time else { return Some("last backup: none yet".to_owned()) };
     let time = plain(time.replace('T', " ").trim_end_matches('Z'));
-    let size = human_bytes(backups["last_size_bytes"].as_u64().unwrap_or(0));
-    Some(format!("last backup: {time} UTC, {size}, at {}", text_of_name(status)))
+    Some(format!("last backup: {time} UTC, {}, at {}", human_bytes(backups.last_size_bytes), name_of(status)))
 }
 
-/// The newest latency of this name.
-fn latency(status: &Value, name: &str) -> String {
-    let points = status["latencies"].as_array().into_iter().flatten().rev();
-    let mut present = points.take_while(|point| point["age_ms"].as_u64().is_some_and(|age| age <= PRESENT_MS));
-    present.find_map(|point| point[name].as_f64()).map_or_else(|| UNKNOWN.to_owned(), ms)
+/// The newest latency of one kind.
+fn latency(status: &Report, of: fn(&LatencyReport) -> Option<f64>) -> String {
+    let mut present = status.latencies.iter().rev().take_while(|point| point.age_ms <= PRESENT_MS);
+    present.find_map(of).map_or_else(|| UNKNOWN.to_owned(), ms)
 }
 
 pub(super) fn ms(value: f64) -> String {
@@ -148,63 +138,56 @@ pub(super) fn ms(value: f64) -> String {
     }
 }
 
-pub(super) fn summary(answers: &[Answer]) -> String {
-    let statuses: Vec<&Value> = statuses(answers).collect();
-    let count = format!("{} of {} members answer", statuses.len(), rows(answers).len());
-    let led = statuses.iter().find(|status| !status["leader_id"].is_null());
-    let leader = led.and_then(|status| members(status).find(|member| member["id"] == status["leader_id"]));
-    let time = statuses.iter().filter_map(|status| status["time"].as_str()).max();
+pub(super) fn summary(answers: &Survey) -> String {
+    let count = format!("{} of {} members answer", answers.members.len(), rows(answers).len());
+    let led = statuses(answers).find(|status| status.leader_id.is_some());
+    let time = statuses(answers).map(|status| &status.time).max().filter(|time| !time.is_empty());
     let time = time.map_or_else(String::new, |time| format!("{} UTC  ", plain(clock(time))));
-    match (leader, led) {
-        (Some(leader), _) => format!("{time}{count}, {} leads", name_of(leader)),
-        (None, Some(_)) => format!("{time}{count}"),
-        (None, None) if statuses.is_empty() => count,
-        (None, None) => format!("{time}{count}, and there is no leader"),
+    match led.map(Report::leader) {
+        Some(Some(leader)) => format!("{time}{count}, {} leads", plain(leader.name())),
+        Some(None) => format!("{time}{count}"),
+        None if answers.members.is_empty() => count,
+        None => format!("{time}{count}, and there is no leader"),
     }
 }
 
 /// What the members say is wrong. Several members may have noticed the same.
-fn problems(answers: &[Answer]) -> Vec<String> {
-    let mut found = Vec::new();
-    let mut known = BTreeSet::new();
+fn problems(answers: &Survey) -> Vec<String> {
+    let (mut found, mut known) = (Vec::new(), BTreeSet::new());
     // The leader comes first.
-    let (leaders, others): (Vec<&Value>, Vec<&Value>) =
-        statuses(answers).partition(|status| status["leader_id"] == status["member_id"]);
+    let (leaders, others): (Vec<&Report>, Vec<&Report>) = statuses(answers).partition(|status| status.leads());
     for status in leaders.into_iter().chain(others) {
-        for problem in status["problems"].as_array().into_iter().flatten() {
-            let text = text(&problem["text"]);
-            // What follows is the time, which is not the same for all members.
-            let subject = text.split(" for ").next().unwrap_or_default().to_owned();
-            if known.insert(subject) {
-                found.push((problem["severity"] != "critical", format!("{}: {text}", text_of_name(status))));
+        for problem in &status.problems {
+            if known.insert((problem.code, if problem.code.is_some() { &problem.subject } else { &problem.text })) {
+                found.push((problem.severity, format!("{}: {}", name_of(status), plain(&problem.text))));
             }
         }
     }
-    found.sort_by_key(|(is_minor, _)| *is_minor);
+    for (endpoint, why) in answers.silent.iter().filter(|(_, why)| Silence::of(why) == Silence::CertificateExpired) {
+        found.push((Severity::Critical, plain(&format!("{}: its certificate has expired: {why}", host(endpoint)))));
+    }
+    found.sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
     found.into_iter().map(|(_, text)| text).collect()
 }
 
-fn text_of_name(status: &Value) -> String {
-    text(if status["member_name"] == "" { &status["member_id"] } else { &status["member_name"] })
+fn name_of(status: &Report) -> String {
+    plain(if status.member_name.is_empty() { &status.member_id } else { &status.member_name })
 }
 
 /// The newest slow requests of all members.
-fn slow_requests(answers: &[Answer]) -> Rows {
+fn slow_requests(answers: &Survey) -> Rows {
     let mut found = Vec::new();
     for status in statuses(answers) {
-        for slow in status["slow_requests"].as_array().into_iter().flatten() {
-            let time = slow["time"].as_str().unwrap_or_default();
-            let mut request = format!("{} {}", text(&slow["method"]), text(&slow["request"])).trim_end().to_owned();
-            if let Some(error) = slow["error"].as_str() {
-                request += &format!(" ({})", plain(error));
+        for SlowReport { time, took_ms, stage, user, address, method, request, error } in &status.slow_requests {
+            let mut request = format!("{method} {request}").trim_end().to_owned();
+            if let Some(error) = error {
+                request += &format!(" ({error})");
             }
-            let caller = format!("{} {}", text(&slow["user"]), text(&slow["address"]));
+            let caller = format!("{user} {address}");
             if !caller.trim().is_empty() {
                 request += &format!(" from {}", caller.trim());
             }
-            let took = slow["took_ms"].as_f64().map_or_else(String::new, ms);
-            let row = vec![plain(clock(time)), text_of_name(status), took, text(&slow["stage"]), request];
-            found.push((time, row));
+            found.push((time, vec![plain(clock(time)), name_of(status), ms(*took_ms), plain(stage), plain(&request)]));
         }
     }
     found.sort_by(|(a, _), (b, _)| b.cmp(a));
@@ -214,14 +197,6 @@ fn slow_requests(answers: &[Answer]) -> Rows {
 /// The time of day in a text such as `2026-11-22T07:59:16Z`.
 fn clock(time: &str) -> &str {
     time.split('T').nth(1).unwrap_or_default().trim_end_matches('Z')
-}
-
-fn name_of(member: &Value) -> String {
-    text(if member["name"] == "" { &member["id"] } else { &member["name"] })
-}
-
-pub(super) fn text(value: &Value) -> String {
-    plain(value.as_str().unwrap_or_default())
 }
 
 /// Escapes control characters and others that do not print, which a terminal could obey.

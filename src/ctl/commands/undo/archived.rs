@@ -1,14 +1,15 @@
 //! Reads old states and past changes from an archive.
 
 use std::cell::RefCell;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_core::member::archive::catalog::{Contents, Plan, Target};
 use lockstep_core::member::archive::format::{Header, Kind as ObjectKind, Segment};
 use lockstep_core::member::archive::replay::{self, Base, Machine};
+use lockstep_core::member::auth::Identity;
 use lockstep_core::member::moments::Moment;
-use lockstep_core::mvcc::Row;
-use lockstep_core::mvcc::read::{RangeOptions, Read, Revision};
+use lockstep_core::mvcc::read::{Read, Revision};
 use lockstep_core::ports::bucket::{self, Bucket, Listed, Object};
 use lockstep_host::archive::Archive;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
@@ -17,7 +18,7 @@ use prost::Message;
 use url::Url;
 
 use super::commands::{absolute, archive_access, word};
-use super::past::Written;
+use super::past::{self, Written};
 use crate::Failure;
 use crate::commands::archive;
 use crate::commands::snapshot::{failed, path_of};
@@ -27,10 +28,7 @@ use crate::offline::interrupt::{self, Deferred};
 use crate::offline::replay::{self as store, Replay};
 use crate::progress::Stages;
 
-const PAGE_ROWS: usize = 1_000;
-const PAGE_BYTES: usize = 8 << 20;
-
-pub(super) struct Archived {
+pub(crate) struct Archived {
     bucket: Archive,
     pub timelines: Vec<Contents>,
     /// The timeline of `--timeline`.
@@ -79,13 +77,13 @@ impl Archived {
     }
 
     /// Like [`Archived::rebuild`], but begins no later than at the revision `since` if the plan allows that. `take`
-    /// gets the changes in the snapshot, which have no times, and then those in the log. Of `keys`, it also gets the
-    /// values that the snapshot's last compaction has left.
+    /// gets the changes in the snapshot, which have no times and users, and then those in the log. Of `key`, it first
+    /// gets the value that the snapshot's last compaction has left.
     pub(super) fn walk(
         &self,
         plan: &Plan,
         since: i64,
-        keys: &[Bytes],
+        key: Option<&Bytes>,
         stages: &mut Stages,
         take: &mut dyn FnMut(Written),
     ) -> Result<Replay, Failure> {
@@ -95,15 +93,13 @@ impl Archived {
         let show = |event: Event<'_>| archive::show(&mut stages.borrow_mut(), event);
         let follow = |store: Replay| {
             let view = store.applier.view();
-            for key in keys {
-                let options = RangeOptions { rev: view.compact_rev(), ..RangeOptions::default() };
-                let found = view.range(key, b"", options).map_err(store::Error::from)?.kvs;
-                found.into_iter().for_each(|kv| take(Written { kv, is_deletion: false, unix_ms: None }));
+            if let Some(key) = key {
+                past::oldest(&view, key).map_err(store::Error::from)?.into_iter().for_each(&mut *take);
             }
             drop(view);
             let bucket = Dated { bucket: &self.bucket, moments: RefCell::default() };
             let mut observed = Observed { store, next: Revision::default(), moments: &bucket.moments, take };
-            observed.pass_on()?;
+            observed.pass_on(i64::MAX, None)?;
             let mut report = |index: u64| show(Event::Applying { entries: index.min(last) - first, of: last - first });
             replay::apply(&bucket, plan, Base::open(&bucket, plan.timeline, snapshot)?, &mut observed, &mut report)?;
             Ok(observed.store)
@@ -115,20 +111,15 @@ impl Archived {
 }
 
 impl Observed<'_> {
-    fn pass_on(&mut self) -> Result<(), store::Error> {
+    /// `user` has made the changes after the revision `before`.
+    fn pass_on(&mut self, before: i64, user: Option<Arc<str>>) -> Result<(), store::Error> {
         let (view, moments) = (self.store.applier.view(), self.moments.borrow());
-        let mut pass = |row: &Row| {
-            let moment = moments.get(moments.partition_point(|moment| moment.revision < row.revision.main));
-            let unix_ms = moment.map(|moment| moment.unix_ms);
-            row.decode().map(|kv| (self.take)(Written { kv, is_deletion: row.is_tombstone(), unix_ms }))
-        };
-        self.next = self.next.max(Revision { main: view.compact_rev(), sub: 0 });
-        loop {
-            let rows = view.rows_within(self.next, PAGE_ROWS, PAGE_BYTES)?.rows;
-            let Some(last) = rows.last() else { return Ok(()) };
-            self.next = Revision { sub: last.revision.sub + 1, ..last.revision };
-            rows.iter().try_for_each(&mut pass)?;
-        }
+        Ok(past::rows(&view, &mut self.next, &mut |change| {
+            let revision = change.kv.mod_revision;
+            let moment = moments.get(moments.partition_point(|moment| moment.revision < revision));
+            let (unix_ms, user) = (moment.map(|moment| moment.unix_ms), user.clone().filter(|_| revision > before));
+            (self.take)(Written { unix_ms, user, ..change });
+        })?)
     }
 }
 
@@ -141,12 +132,15 @@ impl Machine for Observed<'_> {
 
     fn apply(&mut self, entries: Vec<Entry>) -> Result<(), Error> {
         interrupt::check().map_err(|error| Error::Refused(error.to_string()))?;
+        let entries = Vec::from_iter(entries.into_iter().map(|entry| {
+            let request = InternalRaftRequest::decode(entry.data()).unwrap_or_default();
+            (entry, request.compaction.is_some(), user_of(request))
+        }));
         // Changes must be passed on before a compaction removes them.
-        let compacts =
-            |entry: &Entry| InternalRaftRequest::decode(entry.data()).is_ok_and(|it| it.compaction.is_some());
-        for some in entries.chunk_by(|_, next| !compacts(next)) {
-            self.store.follow(some.to_vec())?;
-            self.pass_on()?;
+        for some in entries.chunk_by(|(_, _, user), (_, compacts, next)| user == next && !compacts) {
+            let before = self.revision();
+            self.store.follow(some.iter().map(|(entry, ..)| entry.clone()).collect())?;
+            self.pass_on(before, some[0].2.as_deref().map(Arc::from))?;
         }
         Ok(())
     }
@@ -178,6 +172,14 @@ impl Bucket for Dated<'_> {
     fn delete(&self, names: &[String]) -> Result<(), bucket::Error> {
         self.bucket.delete(names)
     }
+}
+
+/// A member revokes expired leases in the name of `root`, which would mislead.
+fn user_of(request: InternalRaftRequest) -> Option<String> {
+    let header = request.header?;
+    let is_member = (&*header.username, header.auth_revision) == (Identity::MEMBER.user, Identity::MEMBER.revision);
+    let is_expiry = is_member && request.lease_revoke.is_some();
+    Some(header.username).filter(|user| !user.is_empty() && !is_expiry)
 }
 
 /// The replay reports a damaged object.

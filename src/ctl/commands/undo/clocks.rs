@@ -33,7 +33,7 @@ pub(super) struct Unknown {
 }
 
 /// The members that answer.
-struct Clocks<'a> {
+pub(super) struct Clocks<'a> {
     client: &'a Client,
     voters: BTreeSet<u64>,
     members: Vec<Clock>,
@@ -93,36 +93,36 @@ pub(super) fn revision_at(client: &Client, unix_ms: u64, is_relative: bool) -> R
     Err(Unknown { unix_ms, why, is_ambiguous, estimate })
 }
 
-/// The Unix milliseconds at which these revisions were written, as far as the members can vouch for them.
-pub(super) fn times(client: &Client, revisions: impl Iterator<Item = i64>) -> BTreeMap<i64, u64> {
-    let revisions = Vec::from_iter(revisions.collect::<BTreeSet<i64>>());
-    let (mut clocks, mut times) = (Clocks::read(client, false), BTreeMap::new());
-    for some in revisions.chunks(REVISIONS_PER_PAGE) {
-        let list: Vec<String> = some.iter().map(i64::to_string).collect();
-        let answers = clocks.ask(&|_| format!("revisions={}", list.join(",")));
-        for (at, revision) in some.iter().enumerate() {
-            let claim = |(clock, answer): (&Clock, &Value)| {
-                let as_shown = answer["times"][at].as_i64()?;
-                let steady = answer["steady"][at].as_i64().unwrap_or(as_shown).saturating_sub(clock.ahead_ms);
-                let value = if clock.has_jumped { as_shown } else { steady };
-                let was_current = answer["current"][at] != false;
-                is_near(value, steady).then_some(Claim { id: clock.id, value, was_current, had_backlog: false })
-            };
-            let claims: Vec<Claim> = clocks.members.iter().zip(&answers).filter_map(claim).collect();
-            let earliest = claims
-                .iter()
-                .map(|claim| claim.value)
-                .min()
-                .filter(|_| Proof::of(&claims, &clocks.voters) != Proof::None);
-            times.extend(earliest.map(|unix_ms| (*revision, unix_ms.max(0) as u64)));
-        }
-    }
-    times
-}
-
 impl Clocks<'_> {
+    /// The Unix milliseconds at which these revisions were written, as far as the members can vouch for them.
+    pub(super) fn times(&mut self, revisions: impl Iterator<Item = i64>) -> BTreeMap<i64, u64> {
+        let revisions = Vec::from_iter(revisions.collect::<BTreeSet<i64>>());
+        let mut times = BTreeMap::new();
+        for some in revisions.chunks(REVISIONS_PER_PAGE) {
+            let list: Vec<String> = some.iter().map(i64::to_string).collect();
+            let answers = self.ask(&|_| format!("revisions={}", list.join(",")));
+            for (at, revision) in some.iter().enumerate() {
+                let claim = |(clock, answer): (&Clock, &Value)| {
+                    let as_shown = answer["times"][at].as_i64()?;
+                    let steady = answer["steady"][at].as_i64().unwrap_or(as_shown).saturating_sub(clock.ahead_ms);
+                    let value = if clock.has_jumped { as_shown } else { steady };
+                    let was_current = answer["current"][at] != false;
+                    is_near(value, steady).then_some(Claim { id: clock.id, value, was_current, had_backlog: false })
+                };
+                let claims: Vec<Claim> = self.members.iter().zip(&answers).filter_map(claim).collect();
+                let earliest = claims
+                    .iter()
+                    .map(|claim| claim.value)
+                    .min()
+                    .filter(|_| Proof::of(&claims, &self.voters) != Proof::None);
+                times.extend(earliest.map(|unix_ms| (*revision, unix_ms.max(0) as u64)));
+            }
+        }
+        times
+    }
+
     /// Asks the endpoints, and a URL of each member if the cluster has several.
-    fn read(client: &Client, is_relative: bool) -> Clocks<'_> {
+    pub(super) fn read(client: &Client, is_relative: bool) -> Clocks<'_> {
         let list = client.member_list(false).unwrap_or_default();
         let mut urls: BTreeMap<&String, u64> = client.settings.endpoints.iter().map(|url| (url, 0)).collect();
         let several = list.members.iter().filter(|_| list.members.len() > 1);

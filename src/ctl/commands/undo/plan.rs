@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use super::shown;
+use bytes::Bytes;
+use lockstep_host::golang::base64;
+use serde_json::{Value, json};
+
 use super::states::Change;
 use super::write::LEASE_ENDED;
+use super::{shown, shown_value};
+use crate::Failure;
 use crate::client::Client;
 use crate::commands::snapshot::failed;
 use crate::progress::Stages;
-use crate::{Failure, emit};
 
 /// Without `--dry-run`, the plan shows this many keys.
 const SHOWN_KEYS: usize = 20;
@@ -47,9 +51,12 @@ impl Plan {
         Ok(Plan { changes, ended, locks })
     }
 
-    pub(super) fn show(&self, all_keys: bool, is_of_namespace: bool) {
+    pub(super) fn text(&self, all_keys: bool, is_of_namespace: bool) -> String {
         let (Plan { changes, ended, locks }, most) = (self, if all_keys { usize::MAX } else { SHOWN_KEYS });
-        let line = |change: &Change| format!("{} {}\n", ['+', '~', '-'][kind(change)], shown(&change.key));
+        let line = |change: &Change| {
+            let value = change.old.as_ref().map(|old| format!("    {}\n", shown_value(&old.value))).unwrap_or_default();
+            format!("{} {}\n{value}", ['+', '~', '-'][kind(change)], shown(&change.key))
+        };
         let mut text: String = changes.iter().take(most).map(line).collect();
         text.extend(ended.iter().take(most).map(|change| format!("! {}: {LEASE_ENDED}\n", shown(&change.key))));
         text.extend(locks.iter().take(most).map(|change| format!("! {}: {OF_A_LOCK}\n", shown(&change.key))));
@@ -69,7 +76,23 @@ impl Plan {
         for (what, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
             text += &format!("Keys that {what}: {count}.\n");
         }
-        emit(text.as_bytes());
+        text
+    }
+
+    /// The changes, for JSON.
+    pub(super) fn listed(&self) -> Vec<Value> {
+        let item = |change: &Change| {
+            let (what, value) =
+                (["create", "put", "delete"][kind(change)], change.old.as_ref().map(|old| base64(&old.value)));
+            json!({ "key": base64(&change.key), "change": what, "value": value })
+        };
+        self.changes.iter().map(item).collect()
+    }
+
+    /// The keys that are left alone, and why.
+    pub(super) fn left(&self) -> impl Iterator<Item = (&Bytes, &str)> {
+        let ended = self.ended.iter().map(|change| (&change.key, LEASE_ENDED));
+        ended.chain(self.locks.iter().map(|change| (&change.key, OF_A_LOCK)))
     }
 
     /// Counts the keys below the longest prefixes of which there are few enough.

@@ -1,4 +1,4 @@
-//! The keys that `--prefix`, `--pattern` and `--kubernetes-namespace` name.
+//! The keys that an argument, or `--prefix`, `--pattern` and `--kubernetes-namespace` name.
 
 use bytes::Bytes;
 
@@ -13,6 +13,8 @@ pub(super) const PATTERN: Flag =
     flag("pattern", Kind::Text, "", "the keys that match, where * stands for any text; may be given several times");
 
 pub(super) struct Selection {
+    /// Excludes the others.
+    pub key: Option<Bytes>,
     prefixes: Vec<Vec<u8>>,
     patterns: Vec<Vec<u8>>,
     pub namespaces: Namespaces,
@@ -21,16 +23,16 @@ pub(super) struct Selection {
 impl Selection {
     pub(super) fn of(flags: &Flags, command: &str) -> Result<Selection, Failure> {
         let selection = Selection {
+            key: flags.args.first().map(|key| Bytes::copy_from_slice(key)),
             prefixes: flags.texts("prefix"),
             patterns: flags.texts("pattern"),
             namespaces: Namespaces::of(flags)?,
         };
-        let text = if !flags.args.is_empty() {
-            format!(
-                "{command} takes no arguments: name the keys with --prefix or --pattern, and quote patterns and times"
-            )
-        } else if selection.starts().next().is_none() {
-            format!("{command} needs --prefix or --pattern, or --kubernetes-namespace")
+        let has_flags = selection.starts().next().is_some();
+        let text = if flags.args.len() > usize::from(!has_flags) {
+            format!("{command} takes one key, or else --prefix or --pattern; quote patterns and times")
+        } else if !has_flags && selection.key.as_ref().is_none_or(Bytes::is_empty) {
+            format!("{command} needs --prefix or --pattern, or --kubernetes-namespace, or a key")
         } else if selection.prefixes.iter().chain(&selection.patterns).any(Vec::is_empty) {
             // That is what an unset variable in a script gives.
             "--prefix and --pattern must not be empty; --pattern '*' names all keys".to_owned()
@@ -42,6 +44,9 @@ impl Selection {
 
     /// The key and range end of ranges that contain all keys. They are in order, and do not overlap.
     pub(super) fn ranges(&self) -> Vec<(Bytes, Bytes)> {
+        if let Some(key) = &self.key {
+            return vec![(key.clone(), Bytes::new())];
+        }
         let mut starts: Vec<&[u8]> = self.starts().collect();
         starts.sort_unstable();
         starts.dedup_by(|later, earlier| later.starts_with(earlier));
@@ -49,12 +54,19 @@ impl Selection {
     }
 
     pub(super) fn has(&self, key: &[u8]) -> bool {
-        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+        self.key.as_deref() == Some(key)
+            || self.prefixes.iter().any(|prefix| key.starts_with(prefix))
             || self.patterns.iter().any(|pattern| matches(pattern, key))
             || self.namespaces.has(key)
     }
 
     pub(super) fn flags(&self) -> String {
+        match &self.key {
+            // An argument would be taken for a flag.
+            Some(key) if key.starts_with(b"-") && !key.contains(&b'*') => return format!("--pattern={}", word(key)),
+            Some(key) => return word(key),
+            None => {}
+        }
         let prefixes = self.prefixes.iter().map(|prefix| format!("--prefix {}", word(prefix)));
         let patterns = self.patterns.iter().map(|pattern| format!("--pattern {}", word(pattern)));
         prefixes.chain(patterns).chain(self.namespaces.flags()).collect::<Vec<_>>().join(" ")

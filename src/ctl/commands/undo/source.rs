@@ -1,36 +1,32 @@
 //! Finds the state to return to: in the cluster's history, in an archive, or in a snapshot.
 
-use lockstep_core::interop::store::{self, Everything};
 use lockstep_core::member::archive::catalog::{Contents, Plan, Target};
 use lockstep_core::mvcc::Bucket;
 use lockstep_core::mvcc::read::Read;
 use lockstep_host::text::time;
 
 use super::archived::Archived;
-use super::clocks;
 use super::commands::{absolute, word};
 use super::selection::Selection;
 use super::states::{self, State};
+use super::{clocks, reader};
 use crate::client::Client;
-use crate::commands::snapshot::{failed, path_of};
+use crate::commands::snapshot::failed;
 use crate::flags::{Flag, Flags, Kind, flag};
-use crate::offline::Snapshot;
-use crate::offline::archive::Scratch;
-use crate::offline::archive::draft::with_draft;
-use crate::offline::file::Watched;
-use crate::offline::interrupt::Deferred;
 use crate::offline::replay::Replay;
 use crate::progress::Stages;
 use crate::{Failure, code, say_error};
 
 pub(super) const OTHER_HISTORY: Flag =
-    flag("allow-other-history", Kind::Bool, "false", "take the state in --from even if this cluster never had it");
+    flag("allow-other-history", Kind::Bool, "false", "take the state in --source even if this cluster never had it");
 
 /// The places that the flags name.
 pub(super) struct Sources<'a> {
     client: &'a Client,
     flags: &'a Flags,
     selection: &'a Selection,
+    /// The flag that names the old state, and its value, which is empty without one.
+    from: (&'static str, &'a [u8]),
     cluster_id: u64,
     member_ids: Vec<u64>,
 }
@@ -56,16 +52,25 @@ impl Old {
 
 impl<'a> Sources<'a> {
     pub(super) fn new(client: &'a Client, flags: &'a Flags, selection: &'a Selection) -> Result<Sources<'a>, Failure> {
-        let has_source = !flags.bytes("from").is_empty() || flags.changed("archive-url");
+        let name = reader::given(flags, "from")?.unwrap_or("from");
+        let from = (name, flags.bytes(name));
+        let has_source = !from.1.is_empty() || flags.changed("archive-url");
         let list = if has_source { client.member_list(false)? } else { Default::default() };
         let member_ids = list.members.iter().map(|member| member.id).collect();
-        Ok(Sources { client, flags, selection, cluster_id: list.header.unwrap_or_default().cluster_id, member_ids })
+        Ok(Sources {
+            client,
+            flags,
+            selection,
+            from,
+            cluster_id: list.header.unwrap_or_default().cluster_id,
+            member_ids,
+        })
     }
 
     pub(super) fn archive(&self) -> Result<Option<Archived>, Failure> {
         let name = match (self.is_from_archive(), self.flags.changed("archive-url")) {
-            (true, true) => return Err(Failure::new(code::BAD_ARGS, "give one archive: --from, or --archive-url")),
-            (true, false) => "from",
+            (true, true) => return Err(Failure::new(code::BAD_ARGS, "give one archive: --source, or --archive-url")),
+            (true, false) => self.from.0,
             (false, true) => "archive-url",
             (false, false) => return Ok(None),
         };
@@ -74,7 +79,7 @@ impl<'a> Sources<'a> {
 
     pub(super) fn old(&self, archive: Option<&Archived>, target: Target, stages: &mut Stages) -> Result<Old, Failure> {
         let refuse = |text: &str| Err(Failure::new(code::BAD_ARGS, text));
-        let is_snapshot = !self.flags.bytes("from").is_empty() && !self.is_from_archive();
+        let is_snapshot = !self.from.1.is_empty() && !self.is_from_archive();
         match (target, archive) {
             (Target::Newest, _) if is_snapshot => self.in_snapshot(archive, None, stages),
             (Target::Revision(revision), _) if is_snapshot => self.in_snapshot(archive, Some(revision), stages),
@@ -84,11 +89,11 @@ impl<'a> Sources<'a> {
             (Target::Newest, _) => refuse("undo needs --to-revision or --to-time"),
             (_, Some(archive)) if self.is_from_archive() => self.in_archive(archive, target, stages),
             (Target::Time { .. }, Some(archive)) => self.in_archive(archive, target, stages),
-            (Target::Index(_), _) => refuse("--to-index needs an archive in --from"),
+            (Target::Index(_), _) => refuse("--to-index needs an archive in --source"),
             (Target::Revision(revision), _) => self.own(archive, revision, stages),
             (Target::Time { unix_ms }, None) => {
                 let advised = |why| {
-                    failed(format!("{why}. Give a revision as --to-revision, or use `undo --from` with an archive"))
+                    failed(format!("{why}. Give a revision as --to-revision, or use `undo --source` with an archive"))
                 };
                 self.own(None, self.revision_at(unix_ms).map_err(advised)?, stages)
             }
@@ -125,7 +130,7 @@ impl<'a> Sources<'a> {
             (true, None) => return Err(states::compacted(revision)),
             (true, Some(archive)) => {
                 let number = self.timeline_of(archive, revision).map(|one| one.timeline.number).ok_or_else(|| {
-                    let advice = "`--from URL --timeline N` reads another one";
+                    let advice = "`--source URL --timeline N` reads another one";
                     failed(format!("revision {revision} is compacted, and in no timeline of this cluster; {advice}"))
                 })?;
                 Some(archive.rebuild(&archive.plan(Some(number), Target::Revision(revision))?, stages)?)
@@ -146,7 +151,7 @@ impl<'a> Sources<'a> {
         if !must_be_own && self.flags.bool(OTHER_HISTORY.name) {
             return Ok(());
         }
-        let source = if must_be_own { "--from instead of --archive-url, and " } else { "" };
+        let source = if must_be_own { "--source instead of --archive-url, and " } else { "" };
         let flag = OTHER_HISTORY.name;
         Err(failed(format!("{why}. If you want that state, as after a restore of this cluster, give {source}--{flag}")))
     }
@@ -158,8 +163,7 @@ impl<'a> Sources<'a> {
     }
 
     fn is_from_archive(&self) -> bool {
-        let from = self.flags.bytes("from");
-        from.windows(3).any(|three| three == b"://") || path_of(from).is_dir()
+        reader::is_archive(self.from.1)
     }
 
     fn revision_at(&self, unix_ms: u64) -> Result<i64, clocks::Unknown> {
@@ -196,11 +200,11 @@ impl<'a> Sources<'a> {
         if must_be_own && self.timeline_of(archive, revision).is_some_and(|own| own.timeline.number != timeline) {
             return Err(failed(format!(
                 "the old state is of timeline {timeline}, and this cluster has used revision {revision} for other \
-                 writes since. `--from URL --timeline {timeline} --allow-other-history` instead of --archive-url takes \
+                 writes since. `--source URL --timeline {timeline} --allow-other-history` instead of --archive-url takes \
                  it anyway"
             )));
         }
-        let flags = format!("--from {} --timeline {timeline} --to-index {index}", archive.words);
+        let flags = format!("--source {} --timeline {timeline} --to-index {index}", archive.words);
         Ok(Old { revision, store: Some(store), flags, must_be_own })
     }
 
@@ -210,35 +214,20 @@ impl<'a> Sources<'a> {
         revision: Option<i64>,
         stages: &mut Stages,
     ) -> Result<Old, Failure> {
-        let from = self.flags.bytes("from");
-        let store = load(from, stages)?;
+        let (name, from) = self.from;
+        let snapshot = reader::open(name, from)?;
+        let broken = |why| failed(format!("--{name} {} is not an intact file of `snapshot save` ({why})", word(from)));
+        snapshot.verify(false).map_err(broken)?;
+        let store = reader::load(&snapshot, stages).map_err(failed)?;
         let view = store.applier.view();
-        let (oldest, revision) = (view.compact_rev().max(1), revision.unwrap_or(view.rev()));
-        if !(oldest..=view.rev()).contains(&revision) {
-            return Err(failed(format!("the snapshot has revisions {oldest} to {}, not {revision}", view.rev())));
-        }
+        let revision = reader::revision_in(&view, revision)?;
         // A snapshot has no cluster ID.
         let members = view.bucket_scan(Bucket::Members).map_err(failed)?;
         let is_listed = |id: &u64| members.iter().any(|(key, _)| key[..] == *format!("{id:x}").as_bytes());
         if !members.is_empty() && !self.member_ids.iter().any(is_listed) {
             self.check_foreign("by its members, the snapshot is of another cluster", false)?;
         }
-        let flags = format!("--from {} {}--to-revision {revision}", word(&absolute(from)), self.fallback(archive));
+        let flags = format!("--source {} {}--to-revision {revision}", word(&absolute(from)), self.fallback(archive));
         Ok(Old { revision, store: Some(store), flags, must_be_own: false })
     }
-}
-
-fn load(file: &[u8], stages: &mut Stages) -> Result<Replay, Failure> {
-    let snapshot = Snapshot::open(&path_of(file), "open").map_err(failed)?;
-    let no_snapshot = |why| failed(format!("--from {} is not an intact file of `snapshot save` ({why})", word(file)));
-    snapshot.verify(false).map_err(no_snapshot)?;
-    let _signals = Deferred::begin();
-    let scratch = Scratch::new(&std::env::temp_dir()).map_err(failed)?;
-    let of = snapshot.database_bytes();
-    let mut report = |bytes| stages.share("loading", bytes, of);
-    let store = with_draft(&scratch.0, |disk| {
-        store::load(&disk, "db", Watched::new(&snapshot, &mut report), of, &mut Everything)?;
-        Ok(Replay::open_written(disk, "db")?)
-    });
-    store.map_err(failed)
 }

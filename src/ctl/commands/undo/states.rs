@@ -207,10 +207,7 @@ pub(super) fn revision_of(client: &Client, key: Bytes, revision: i64) -> Result<
 }
 
 pub(super) fn compacted(revision: i64) -> Failure {
-    failed(format!(
-        "revision {revision} has been compacted; `undo --from` reads older states from an archive or a snapshot, and \
-         `diff --archive-url` from an archive"
-    ))
+    failed(format!("revision {revision} has been compacted; --source reads older states from an archive or a snapshot"))
 }
 
 fn explained(failure: Failure, revision: i64) -> Failure {

@@ -8,7 +8,7 @@ use crate::util::ctl::Ctl;
 use crate::util::wait::eventually;
 
 /// The archive is the folder `archive` of the cluster.
-fn archiving() -> (Cluster, Ctl) {
+pub(super) fn archiving() -> (Cluster, Ctl) {
     let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &["--archive-interval=50ms"]).expect("lockstepd is built");
     let flag = format!("--archive-url=file://{}/archive", cluster.dir().display());
     cluster.members[0].args_mut().push(flag);
@@ -18,7 +18,7 @@ fn archiving() -> (Cluster, Ctl) {
     (cluster, ctl)
 }
 
-fn wait_archived(cluster: &Cluster) {
+pub(super) fn wait_archived(cluster: &Cluster) {
     let (ctl, status) = (Ctl::of(cluster), format!("archive status file://{}/archive", cluster.dir().display()));
     let range = format!("revisions 1 to {},", ctl.revision());
     eventually("the archive has the revision", || ctl.run(&status).stdout.contains(&range));

@@ -5,8 +5,10 @@
 //! survey  which members survive, and whether the quorum is lost
 //! ```
 
+mod facts;
 mod page;
 mod survey;
 
-pub use self::page::{Answer, Member, PAGE, Page, Waiting, excerpt};
+pub use self::facts::{Facts, Listed, Settings, Stranger, host};
+pub use self::page::{Answer, PAGE, Page, excerpt};
 pub use self::survey::{Prober, Refusal, Survey, Waiter};

@@ -2,15 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
+use super::facts::{Facts, Listed};
+use crate::member::membership::Membership;
 use crate::member::membership::history::History;
 use crate::member::repair::Obstacle;
+use crate::member::repair::boot_repair::Waiting;
 
 pub const PAGE: &str = "/lockstep/recovery";
 
-/// What a member says about itself, also without a quorum.
-#[derive(Default, Deserialize)]
+/// What a member says about itself, also without a quorum. An answer without the fields up to `members` is no such
+/// page, so what is withheld is zero or empty.
+#[derive(Default, Serialize, Deserialize)]
 pub struct Page {
     pub cluster_id: String,
     pub member_id: String,
@@ -18,42 +22,37 @@ pub struct Page {
     pub last_term: u64,
     pub last_index: u64,
     pub revision: i64,
+    pub members: Vec<Listed>,
     #[serde(default)]
-    pub plans_skip: bool,
-    pub members: Vec<Member>,
+    pub idle_ms: u64,
     /// 0 at a release whose learners remember a dead leader, and whose orders name no member.
     #[serde(default)]
     pub version: u64,
     #[serde(default)]
     pub is_corrupt: bool,
-    /// The member's log removes the member itself.
+    /// The log removes this member, so it cannot become a cluster of its own.
     #[serde(default)]
     pub is_leaving: bool,
-    /// The variables of the member's archive. `None` if the member does not tell.
+    /// The member's history is new, and has not skipped the revisions of the former one yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub plans_skip: bool,
+    /// The one verification for clients other than `root` has ended, so asking again is pointless.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub verifies_no_more: bool,
+    /// The variables of the member's archive. Only for `root`.
     pub archive: Option<BTreeMap<String, String>>,
-    pub history: Option<String>,
+    /// Why the member has not booted. The page then tells what its files still show, or zeros.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Waiting>,
-    pub disk_free_bytes: Option<u64>,
-    pub max_learners: Option<u64>,
+    /// With a leader, only for `root`.
+    #[serde(flatten, skip_serializing_if = "are_withheld")]
+    pub facts: Facts,
     #[serde(skip)]
     pub url: String,
 }
 
-/// Why a member has not booted. Its page then tells what its files still show, or zeros.
-#[derive(Deserialize)]
-pub struct Waiting {
-    pub kind: Obstacle,
-    pub reason: String,
-}
-
-#[derive(Deserialize)]
-pub struct Member {
-    pub id: String,
-    pub name: String,
-    pub is_learner: bool,
-    #[serde(default)]
-    pub is_replica: bool,
-    pub client_urls: Vec<String>,
+fn are_withheld(facts: &Facts) -> bool {
+    facts.history_began.is_empty() && facts.settings.pid.is_none()
 }
 
 pub enum Answer {
@@ -74,6 +73,25 @@ pub enum Answer {
 }
 
 impl Page {
+    pub fn of(cluster_id: u64, member_id: u64) -> Page {
+        Page {
+            cluster_id: format!("{cluster_id:x}"),
+            member_id: format!("{member_id:x}"),
+            version: 1,
+            ..Page::default()
+        }
+    }
+
+    pub fn with_members(self, membership: &Membership) -> Page {
+        let members =
+            membership.members().map(|member| Listed { name: member.shown(), ..Listed::of(membership, member) });
+        Page { members: members.collect(), ..self }
+    }
+
+    pub fn has_facts(&self) -> bool {
+        !are_withheld(&self.facts)
+    }
+
     pub fn last(&self) -> (u64, u64) {
         (self.last_term, self.last_index)
     }
@@ -96,7 +114,7 @@ impl Page {
     }
 
     pub fn history(&self) -> Option<History> {
-        self.history.as_ref()?.parse().ok()
+        self.facts.history.as_ref()?.parse().ok()
     }
 
     /// Whether both have one cluster ID, but different histories. Their logs cannot be compared then.
@@ -105,7 +123,7 @@ impl Page {
             && self.history().zip(other.history()).is_some_and(|(own, theirs)| own.differs(theirs))
     }
 
-    fn own(&self) -> Option<&Member> {
+    fn own(&self) -> Option<&Listed> {
         self.members.iter().find(|member| member.id == self.member_id)
     }
 }

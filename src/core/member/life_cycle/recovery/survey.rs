@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::page::{Answer, Member, Page};
+use super::facts::Listed;
+use super::page::{Answer, Page};
 use crate::member::life_cycle::{Candidate, best_copy};
 use crate::member::remains;
 
@@ -169,7 +170,7 @@ impl Answers<'_> {
     }
 
     /// The missing member that has this client URL.
-    fn owner(&self, cluster_id: &str, url: &str) -> Option<&Member> {
+    fn owner(&self, cluster_id: &str, url: &str) -> Option<&Listed> {
         self.missing(cluster_id)
             .into_iter()
             .find(|member| member.client_urls.iter().any(|own| self.prober.is_same(own, url)))
@@ -197,9 +198,9 @@ impl Answers<'_> {
     }
 
     /// The members that a survivor knows, and that have not told their log.
-    fn missing(&self, cluster_id: &str) -> Vec<&Member> {
+    fn missing(&self, cluster_id: &str) -> Vec<&Listed> {
         let known = self.survivors(cluster_id).flat_map(|page| &page.members);
-        let mut missing: Vec<&Member> = known.filter(|member| !self.has_page(cluster_id, &member.id)).collect();
+        let mut missing: Vec<&Listed> = known.filter(|member| !self.has_page(cluster_id, &member.id)).collect();
         missing.sort_by_key(|member| (&member.name, &member.id, &member.client_urls));
         missing.dedup_by(|one, other| (&one.id, &one.client_urls) == (&other.id, &other.client_urls));
         missing
@@ -266,7 +267,7 @@ impl Answers<'_> {
         }
         for (url, answer) in &self.all {
             let found = answer.describe(url);
-            let is_given_up = |owner: &Member| assumed_dead.iter().any(|name| is_called(owner, name));
+            let is_given_up = |owner: &Listed| assumed_dead.iter().any(|name| is_called(owner, name));
             match (answer, self.owner(cluster_id, url)) {
                 (_, Some(owner)) if self.strangers.contains(url) && !is_given_up(owner) => {
                     return Err(Refusal::Unsafe(format!(
@@ -300,7 +301,7 @@ impl Answers<'_> {
         }
         let urls: Vec<String> = self.survivors(cluster_id).map(|page| page.url.clone()).collect();
         match missing.iter().find(|member| self.prober.is_linked(&urls, &member.id)) {
-            Some(Member { name, client_urls, .. }) => Err(Refusal::Unsafe(format!(
+            Some(Listed { name, client_urls, .. }) => Err(Refusal::Unsafe(format!(
                 "{name} still runs: a survivor is connected to it, though it does not answer at {client_urls:?}. Its \
                  log may be the newest. Add a URL that reaches it to --endpoints, or stop it"
             ))),
@@ -309,7 +310,7 @@ impl Answers<'_> {
     }
 }
 
-fn is_called(member: &Member, name: &str) -> bool {
+fn is_called(member: &Listed, name: &str) -> bool {
     member.name == name || member.id == name.trim_start_matches('0')
 }
 

@@ -11,9 +11,9 @@ use lockstep_host::client::{Retry, maintenance};
 use lockstep_host::net::dialer;
 use lockstep_host::net::tls::Protocol;
 use lockstep_proto::etcdserverpb::{StatusRequest, StatusResponse};
-use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
+use super::Silence;
 use crate::client::{Client, Log, Settings, block_on, connect};
 use crate::commands::replicas::{self, Replicas};
 use crate::progress::{Stages, waiting};
@@ -41,9 +41,12 @@ pub(crate) async fn ask(settings: &Settings, url: &str) -> Answer {
 }
 
 /// `limit` applies to the connection, and again to the page.
-pub(super) async fn ask_within(settings: &Settings, url: &str, limit: Duration) -> Answer {
+pub(crate) async fn ask_within(settings: &Settings, url: &str, limit: Duration) -> Answer {
     let address = settings.dialing.address(url);
-    let of_tls = |why: &str| Answer::Unclear(format!("{why}; check the URL's scheme, --cacert, --cert and --key"));
+    let of_tls = |why: &str| match Silence::of(why) {
+        Silence::CertificateExpired => Answer::Unclear(format!("{why}; renew the member's certificate")),
+        _ => Answer::Unclear(format!("{why}; check the URL's scheme, --cacert, --cert and --key")),
+    };
     let (mut is_tls, dialing) = (address.is_tls, dialer::try_dial(&settings.dialing.dialer, &address, Protocol::Http1));
     match timeout(limit, dialing).await {
         Ok(Ok(_)) => {}
@@ -73,40 +76,42 @@ pub(super) async fn ask_within(settings: &Settings, url: &str, limit: Duration) 
     };
     match status(settings, url).await.map(|status| status.header.unwrap_or_default()) {
         Ok(of) => Answer::Status { cluster_id: hex(of.cluster_id), member_id: hex(of.member_id) },
-        Err(why) if why.starts_with("etcdserver: ") => Answer::Unclear(format!("a server without {PAGE} says: {why}")),
+        Err(why) if Silence::of(&why) == Silence::Refused => {
+            Answer::Unclear(format!("a server without {PAGE} says: {why}"))
+        }
         Err(_) => answer,
     }
 }
 
 /// Has a member verify its log and its store. Returns its page, as an error if the passes have not ended in time.
-pub(crate) async fn verify(settings: &Settings, url: &str) -> Result<Value, Value> {
+pub(crate) async fn verify(settings: &Settings, url: &str) -> Result<Page, Option<Page>> {
     let (began, limit, path) = (Instant::now(), settings.command_timeout, format!("{PAGE}?verify"));
-    let mut page = Value::Null;
+    let mut unfinished = None;
     while let Ok(Ok((_, body))) = timeout(limit, settings.page(url, "GET", &path)).await {
-        page = serde_json::from_str(&body).unwrap_or_default();
-        let ages_ms = ["log_verified_age_ms", "store_verified_age_ms"].map(|name| page[name].as_u64());
+        let page: Page = serde_json::from_str(&body).unwrap_or_default();
+        let ages_ms = [page.facts.log_verified_age_ms, page.facts.store_verified_age_ms];
         let is_fresh = |age_ms: &Option<u64>| age_ms.is_some_and(|ms| Duration::from_millis(ms) <= began.elapsed());
-        // Earlier releases, etcds and waiting members tell no age.
-        let is_final = page["is_corrupt"] == true || page["verifies_no_more"] == true;
-        if ages_ms[0].is_none() || is_final || ages_ms.iter().all(is_fresh) {
+        // Etcds and waiting members tell no age.
+        if ages_ms[0].is_none() || page.is_corrupt || page.verifies_no_more || ages_ms.iter().all(is_fresh) {
             return Ok(page);
         }
+        unfinished = Some(page);
         if began.elapsed() >= limit.saturating_mul(VERIFY_PATIENCE) {
             break;
         }
         sleep(PAUSE).await;
     }
-    Err(page)
+    Err(unfinished)
 }
 
 /// Tells for each member whether its files are damaged. Reads from its cache do not show that.
 pub(crate) fn find_damage(settings: &Settings, urls: &[String]) -> Vec<bool> {
     let verifying = join_all(urls.iter().map(|url| verify(settings, url)));
     let pages = block_on(waiting("verifying the files of the members", verifying));
-    for (url, _) in urls.iter().zip(&pages).filter(|(_, page)| page.as_ref().is_err_and(Value::is_object)) {
+    for (url, _) in urls.iter().zip(&pages).filter(|(_, page)| page.as_ref().is_err_and(Option::is_some)) {
         say_error(&format!("Warning: {url} has not verified all its files; a longer --command-timeout waits for that"));
     }
-    pages.into_iter().map(|page| page.is_ok_and(|page| page["is_corrupt"] == true)).collect()
+    pages.into_iter().map(|page| page.is_ok_and(|page| page.is_corrupt)).collect()
 }
 
 /// Dials only once, so that the error is quick and names its cause.

@@ -1,0 +1,310 @@
+//! `history`: every write of the selected keys, in the order of revisions. Each is printed as it is found.
+
+use std::collections::VecDeque;
+use std::io::IsTerminal;
+
+use lockstep_core::member::archive::catalog::Target;
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{Read, Revision};
+use lockstep_host::golang::base64;
+use lockstep_host::text::time;
+use lockstep_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
+use lockstep_proto::mvccpb::KeyValue;
+use serde_json::{Value, json};
+
+use super::archived::Archived;
+use super::clocks::Clocks;
+use super::past::{self, End, Written};
+use super::reader::{Reader, SOURCE, Stored};
+use super::selection::{PATTERN, PREFIX, Selection};
+use super::span::{self, ARCHIVE};
+use super::{kubernetes, requests, shown, shown_value, states};
+use crate::client::Client;
+use crate::commands::archive::{IDENTITY, INSTANCE, TIMELINE};
+use crate::commands::snapshot::{ANY_DIGEST, failed};
+use crate::flags::{Flags, Kind, flag};
+use crate::printer::{Format, Printer, Rows};
+use crate::progress::Stages;
+use crate::tree::Command;
+use crate::{Action, Context, Failure, emit_live, leaf, say_error, say_error_bytes};
+
+pub(crate) const HISTORY: Command = Command {
+    flags: &[
+        PREFIX,
+        PATTERN,
+        kubernetes::NAMESPACE,
+        kubernetes::PREFIX,
+        flag("from", Kind::Text, "", "only the changes after this revision or time"),
+        flag("to", Kind::Text, "", "only the changes up to this revision or time"),
+        SOURCE,
+        ARCHIVE,
+        ANY_DIGEST,
+        IDENTITY,
+        INSTANCE,
+        TIMELINE,
+    ],
+    long:
+        "With --write-out=simple every change is a line of comma-separated items: revision, time, user, put or delete,
+key, value. For a single key, user and key are left out. Long values are cut; --write-out=json has everything whole.
+Members know the times since their last start. Only an archive knows users.
+",
+    ..leaf(
+        "history",
+        "<key> | --prefix {prefix} [--from {revision or time}] [--to {revision or time}]",
+        "Lists every write of some keys since the last compaction",
+        Action::Run(history),
+    )
+};
+
+/// One watch reads about so many bytes. Each event counts for at least the second number.
+const WATCH_BYTES: usize = 16 << 20;
+const EVENT_BYTES: usize = 256;
+const OUTPUT_BYTES: usize = 64 << 10;
+
+/// The output. Only a table waits for its last row.
+struct List<'a> {
+    printer: &'a Printer,
+    is_of_one_key: bool,
+    count: u64,
+    text: String,
+    rows: Rows,
+}
+
+/// The events of one range that are not printed yet.
+struct Feed {
+    request: WatchCreateRequest,
+    /// All events up to this revision were read.
+    reached: i64,
+    events: VecDeque<Written>,
+}
+
+fn history(context: &mut Context) -> Result<(), Failure> {
+    let selection = Selection::of(&context.flags, "history")?;
+    // An error in these flags must not wait for a large file.
+    let (from, to) = (span::target(&context.flags, "from")?, span::target(&context.flags, "to")?);
+    let reader = Reader::open(context, ARCHIVE.name)?;
+    let mut list = List::new(&context.printer, selection.key.is_some())?;
+    let read = match reader {
+        Reader::Cluster(client) => in_cluster(*client, &context.flags, &selection, &mut list),
+        Reader::Stored(Stored::Archive(archive)) => in_archive(&archive, (from, to), &selection, &mut list),
+        Reader::Stored(Stored::Snapshot(store)) => {
+            in_snapshot(&store.applier.view(), (from, to), &selection, &mut list)
+        }
+    };
+    list.flush();
+    read.and_then(|()| list.finish())
+}
+
+fn in_cluster(client: Client, flags: &Flags, selection: &Selection, list: &mut List) -> Result<(), Failure> {
+    let newest = states::revision(&client, selection)?;
+    let client = requests::quiet(client);
+    let since = span::revision(&client, flags, "from", newest)?.unwrap_or(0);
+    let until = span::revision(&client, flags, "to", newest)?.unwrap_or(newest.max(since));
+    span::check_order(since, until)?;
+    let mut feeds = Vec::from_iter(selection.ranges().into_iter().map(|(key, end)| Feed {
+        request: WatchCreateRequest { key: key.to_vec(), range_end: end.to_vec(), ..Default::default() },
+        reached: since,
+        events: VecDeque::new(),
+    }));
+    let (mut clocks, mut stages, mut printed) = (Clocks::read(&client, false), Stages::default(), None);
+    while printed < Some(until) {
+        let compacted = feeds.iter_mut().find_map(|feed| feed.fill(&client, selection, until).transpose());
+        if let Some(compacted) = compacted.transpose()? {
+            if let Some(printed) = printed {
+                let text = format!("the history up to revision {compacted} was compacted while it was read");
+                return Err(failed(format!("{text}; the list ends at revision {printed}")));
+            }
+            stages.clear();
+            say_compacted(compacted);
+            feeds.iter_mut().try_for_each(|feed| feed.begin_at(&client, compacted, (since, until)))?;
+            continue;
+        }
+        let reached = feeds.iter().map(|feed| feed.reached).min().unwrap_or(until);
+        let mut changes = Vec::new();
+        for Feed { events, .. } in &mut feeds {
+            changes.extend(events.drain(..events.partition_point(|it| it.kv.mod_revision <= reached)));
+        }
+        changes.sort_by_key(|change| change.kv.mod_revision);
+        let times = clocks.times(changes.iter().map(|change| change.kv.mod_revision));
+        changes
+            .into_iter()
+            .for_each(|one| list.add(Written { unix_ms: times.get(&one.kv.mod_revision).copied(), ..one }));
+        printed = Some(reached);
+        stages.count("writes", list.count);
+    }
+    Ok(())
+}
+
+fn in_archive(
+    archive: &Archived,
+    (from, to): (Target, Target),
+    selection: &Selection,
+    list: &mut List,
+) -> Result<(), Failure> {
+    let (mut stages, start) = (Stages::default(), archive.plan(archive.named, from)?);
+    let end = archive.plan(if from == Target::Newest { archive.named } else { Some(start.timeline.number) }, to)?;
+    let mut since = match from {
+        Target::Newest => 0,
+        Target::Revision(revision) => revision,
+        _ => archive.rebuild(&start, &mut stages)?.applier.view().rev(),
+    };
+    let until = if let Target::Revision(revision) = to { revision } else { i64::MAX };
+    span::check_order(since, until)?;
+    if matches!((from, to), (Target::Time { unix_ms }, Target::Time { unix_ms: end_ms }) if unix_ms > end_ms) {
+        return Err(failed("--from is after --to"));
+    }
+    for stretch in span::stretches(archive, &end) {
+        let (number, first) = (end.timeline.number, stretch.from());
+        if stretch.to.revision < since || first.index > end.last_index {
+            continue;
+        }
+        let plan = archive.plan(Some(number), Target::Index(stretch.last_index.min(end.last_index)))?;
+        // A snapshot repeats writes of the stretch before it, and the write that a compaction has left of the key.
+        let mut known = since;
+        archive.walk(&plan, since, selection.key.as_ref(), &mut stages, &mut |change| {
+            let revision = change.kv.mod_revision;
+            let is_new = revision > if selection.key.is_some() { known } else { since };
+            if is_new && revision <= until && selection.has(&change.kv.key) {
+                known = revision;
+                list.add(change);
+            }
+        })?;
+        since = known;
+        stages.clear();
+        list.flush();
+        let (first, last, time) = (first.revision, stretch.to.revision, time::show(stretch.to.unix_ms));
+        say_error(&format!("Timeline {number} has the revisions from {first} to {last}, until {time}."));
+    }
+    Ok(())
+}
+
+fn in_snapshot(
+    view: &View,
+    (from, to): (Target, Target),
+    selection: &Selection,
+    list: &mut List,
+) -> Result<(), Failure> {
+    let since = span::in_snapshot(from)?.unwrap_or(0);
+    let until = super::reader::revision_in(view, span::in_snapshot(to)?)?;
+    span::check_order(since, until)?;
+    if since + 1 < view.compact_rev() {
+        say_compacted(view.compact_rev());
+    }
+    let oldest = selection.key.as_ref().map(|key| past::oldest(view, key)).transpose().map_err(failed)?.flatten();
+    let is_compacted = |one: &Written| (since + 1..view.compact_rev()).contains(&one.kv.mod_revision);
+    oldest.into_iter().filter(is_compacted).for_each(|one| list.add(one));
+    let (mut next, mut stages, mut done) = (Revision { main: since + 1, sub: 0 }, Stages::default(), 0);
+    let mut take = |change: Written| {
+        done += 1;
+        stages.count("writes read", done);
+        if change.kv.mod_revision <= until && selection.has(&change.kv.key) {
+            list.add(change);
+        }
+    };
+    past::rows(view, &mut next, &mut take).map_err(failed)
+}
+
+fn say_compacted(revision: i64) {
+    say_error(&format!("The history up to revision {revision} is compacted."));
+}
+
+impl Feed {
+    /// Reads further events, unless it has some. Returns the revision of a compaction that has removed the next ones.
+    fn fill(&mut self, client: &Client, selection: &Selection, until: i64) -> Result<Option<i64>, Failure> {
+        while self.events.is_empty() && self.reached < until {
+            let request = WatchCreateRequest { start_revision: self.reached + 1, ..self.request.clone() };
+            let mut bytes = 0;
+            let end = past::events(client, request, until, &mut |change| {
+                bytes += EVENT_BYTES + change.kv.key.len() + change.kv.value.len();
+                self.events.extend(Some(change).filter(|change| selection.has(&change.kv.key)));
+                bytes < WATCH_BYTES
+            })?;
+            match end {
+                End::Reached(revision) => self.reached = revision,
+                // A restore has skipped the next revisions.
+                End::Compacted(next)
+                    if self.reached > 0 && bytes == 0 && !states::is_compacted(client, selection, self.reached)? =>
+                {
+                    self.reached = (next - 1).max(self.reached + 1);
+                }
+                End::Compacted(revision) => return Ok(Some(revision)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Begins again at a compaction. Of a single key, the value that this has left is listed, too.
+    fn begin_at(&mut self, client: &Client, compacted: i64, (since, until): (i64, i64)) -> Result<(), Failure> {
+        self.events.clear();
+        self.reached = (compacted - 1).min(until);
+        if self.request.range_end.is_empty() {
+            let key = self.request.key.clone().into();
+            let oldest = client.range(RangeRequest { key, revision: compacted, ..Default::default() })?.kvs.into_iter();
+            let oldest = oldest.filter(|kv| (since + 1..=self.reached).contains(&kv.mod_revision));
+            self.events.extend(oldest.map(|kv| Written::new(kv, false)));
+        }
+        Ok(())
+    }
+}
+
+impl List<'_> {
+    fn new(printer: &Printer, is_of_one_key: bool) -> Result<List<'_>, Failure> {
+        if matches!(printer.format, Format::Fields | Format::Protobuf) {
+            printer.listing(&[], Vec::new(), &Value::Null)?;
+        }
+        Ok(List { printer, is_of_one_key, count: 0, text: String::new(), rows: Vec::new() })
+    }
+
+    fn add(
+        &mut self,
+        Written { kv: KeyValue { key, value, mod_revision, lease, .. }, is_deletion, unix_ms, user }: Written,
+    ) {
+        let (time, change) = (unix_ms.map(time::show), if is_deletion { "delete" } else { "put" });
+        if self.printer.format == Format::Json {
+            let item = json!({
+                "revision": mod_revision, "time": time, "user": user.as_deref(), "change": change,
+                "key": base64(&key), "value": base64(&value), "lease": lease,
+            });
+            self.text += if self.count == 0 { "[" } else { "," };
+            self.text += &item.to_string();
+        } else {
+            let (unknown, value) = (|| "-".to_owned(), if is_deletion { String::new() } else { shown_value(&value) });
+            let (time, user) = (time.unwrap_or_else(unknown), user.map_or_else(unknown, |it| shown(it.as_bytes())));
+            let row = self.columns([mod_revision.to_string(), time, user, change.to_owned(), shown(&key), value]);
+            match self.printer.format {
+                Format::Table => self.rows.push(row),
+                _ => self.text += &(row.join(", ") + "\n"),
+            }
+        }
+        self.count += 1;
+        if self.text.len() >= OUTPUT_BYTES {
+            self.flush();
+        }
+    }
+
+    fn columns<T>(&self, [revision, time, user, change, key, value]: [T; 6]) -> Vec<T> {
+        if self.is_of_one_key {
+            vec![revision, time, change, value]
+        } else {
+            vec![revision, time, user, change, key, value]
+        }
+    }
+
+    fn flush(&mut self) {
+        // The line may have a progress bar.
+        if !self.text.is_empty() && std::io::stdout().is_terminal() && std::io::stderr().is_terminal() {
+            say_error_bytes(b"\r\x1b[K");
+        }
+        emit_live(std::mem::take(&mut self.text).as_bytes());
+    }
+
+    fn finish(self) -> Result<(), Failure> {
+        let head = self.columns(["revision", "time", "user", "change", "key", "value"]);
+        match self.printer.format {
+            Format::Table => return self.printer.listing(&head, self.rows, &Value::Null),
+            Format::Json => emit_live(if self.count == 0 { b"[]\n" } else { b"]\n" }),
+            _ => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,93 @@
+//! `--source`: a snapshot or an archive is read like the cluster.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::sources::{archiving, wait_archived};
+use super::{rows, run_all};
+use crate::util::cluster::{Cluster, Kind};
+use crate::util::ctl::Ctl;
+use crate::util::oracle::Etcd;
+
+const WRITES: [&str; 6] =
+    ["put /a/tax 19", "put /b x", "put /a/tax 0", "put /a/new \u{1b}[2J", "del /a/new", "put /a/tax 19"];
+
+#[test]
+fn a_snapshot_of_either_server_answers_like_its_cluster() {
+    for kind in [Kind::Lockstepd, Kind::Etcd(Etcd::V37)] {
+        let Some(mut cluster) = Cluster::start_with(kind, 1, &[]) else { continue };
+        let ctl = Ctl::of(&cluster);
+        run_all(&ctl, &WRITES);
+        ctl.ok("snapshot save old.db");
+        let gets = [
+            "get /a/tax",
+            "get /a/tax --rev 4",
+            "get --prefix / --keys-only",
+            "get --prefix / --order DESCEND --limit 1",
+        ];
+        let got = gets.map(|get| ctl.ok(get));
+        let lists = ["history --prefix /a/ --from 2 --to 6", "history /a/tax", "diff --prefix / --from 2 --to 5"];
+        let listed = lists.map(|list| rows(&ctl.ok(list), kind == Kind::Lockstepd));
+        assert_eq!(listed[0], ["4, -, put, /a/tax, 0", r#"5, -, put, /a/new, "\x1b[2J""#, "6, -, delete, /a/new, "]);
+        cluster.members[0].kill();
+        assert_eq!(gets.map(|get| ctl.ok(&format!("{get} --source old.db"))), got);
+        assert_eq!(lists.map(|list| rows(&ctl.ok(&format!("{list} --source old.db")), false)), listed);
+        assert_eq!(ctl.json("du /a/ --source old.db")[0]["history_revisions"], 4);
+        ctl.fails("get /a/tax --rev 8 --source old.db", "has revisions 1 to 7");
+    }
+}
+
+#[test]
+fn an_archive_tells_who_has_written() {
+    let (mut cluster, ctl) = archiving();
+    run_all(
+        &ctl,
+        &["user add root:x", "user add ann:y", "role add r", "role grant-permission r readwrite /a/ --prefix"],
+    );
+    run_all(&ctl, &["user grant-role ann r", "put /b x", "put /a/tax 19"]);
+    wait_archived(&cluster);
+    ctl.ok("auth enable");
+    let [root, ann] = ["root:x", "ann:y"].map(|user| ctl.clone().with("ETCDCTL_USER", user));
+    ann.ok("put /a/tax 0");
+    root.ok("del /a/tax");
+    ann.ok("history --prefix /a/");
+    for command in ["history --prefix /", "diff --prefix / --from 2", "du", "undo /b --to-revision 1 --dry-run"] {
+        ann.fails(command, "permission denied");
+    }
+    let expected = ["4, ann, put, /a/tax, 0", "5, root, delete, /a/tax, "];
+    let history = || rows(&ctl.ok("history --prefix /a/ --from 3 --source archive"), true);
+    crate::util::wait::eventually("the archive has both writes", || history() == expected);
+    cluster.members[0].kill();
+    assert_eq!(ctl.ok("get /a/tax --rev 4 --source archive"), "/a/tax\n0\n");
+    assert_eq!(ctl.json("du --source archive")[0]["keys"], 1);
+}
+
+#[test]
+fn one_key_returns_from_a_snapshot_and_json_tells_the_plan() {
+    let cluster = Cluster::lockstep(1, &[]);
+    let ctl = Ctl::of(&cluster);
+    run_all(&ctl, &["put /k old", "put /k2 old", "snapshot save old.db", "put /k new", "put /k2 new", "compaction 5"]);
+    assert!(ctl.ok("undo /k --source old.db --dry-run").starts_with("~ /k\n    old\nPlan: write 1 keys"));
+    let [plan, done] = ["--dry-run", "--yes"].map(|flag| ctl.json(&format!("undo /k --source old.db {flag}")));
+    assert_eq!([&plan["is_carried_out"], &done["is_carried_out"]], [&json!(false), &json!(true)]);
+    assert_eq!((&plan["changes"], &plan["changes"][0]["value"]), (&done["changes"], &json!("b2xk")));
+    assert_eq!(ctl.ok("get --prefix /"), "/k\nold\n/k2\nnew\n");
+}
+
+#[test]
+fn a_damaged_source_is_named() {
+    let cluster = Cluster::lockstep(1, &[]);
+    let ctl = Ctl::of(&cluster);
+    run_all(&ctl, &["put /k value", "snapshot save old.db"]);
+    let mut bytes = fs::read(cluster.dir().join("old.db")).expect("the snapshot");
+    let at = bytes.windows(5).position(|five| five == b"value").expect("the value");
+    bytes[at] ^= 1;
+    for (name, content) in [("flipped.db", &bytes[..]), ("cut.db", &bytes[..5_000]), ("empty.db", b"")] {
+        fs::write(cluster.dir().join(name), content).expect("a file");
+        for command in ["get /k", "du", "history /k", "diff --prefix / --from 1", "undo /k --yes"] {
+            ctl.fails(&format!("{command} --source {name}"), name);
+        }
+    }
+    ctl.fails("get /k --source=", "must not be empty");
+}
