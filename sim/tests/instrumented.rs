@@ -93,7 +93,7 @@ fn operators_expose_careless_automation() {
         ("waiting-counts-as-dead", 182, "a read lacks an acknowledged write"),
         ("stranger-removes", 27, "another history removes a member"),
         ("stranger-sponsors", 63, "files are given up for another history"),
-        ("reused-term-unnoticed", 58, "a member has other data than its leader"),
+        ("reused-term-unnoticed", 225, "a member has other data than its leader"),
     ] {
         let run = format!("run --episode operators --seed {seed}");
         succeeds(&run);

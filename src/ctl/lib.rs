@@ -134,7 +134,10 @@ fn execute(program: &str, args: Vec<Vec<u8>>) -> Result<(), Failure> {
     let inherited = found.inherited();
     let mut context = Context { program: program.to_string(), flags, inherited, printer: Printer::default() };
     match found.command().action {
-        Some(Action::Run(run)) => run(&mut context),
+        Some(Action::Run(run)) => run(&mut context).and_then(|()| match OUTPUT_ERROR.get() {
+            Some(why) => Err(Failure::new(code::ERROR, format!("the output is incomplete: {why}"))),
+            None => Ok(()),
+        }),
         Some(Action::Help) => tree::help_topic(root, program, &context.flags.args),
         None if context.flags.changed("version") && context.flags.bool("version") => version_command::run(&mut context),
         None => {
@@ -144,22 +147,30 @@ fn execute(program: &str, args: Vec<Vec<u8>>) -> Result<(), Failure> {
     }
 }
 
-/// Writes to standard output. Ignores errors, such as a closed pipe.
-pub(crate) fn emit(bytes: &[u8]) {
+/// Why a write to standard output has failed, as on a full disk. The command goes on, and fails at its end.
+static OUTPUT_ERROR: std::sync::OnceLock<std::io::Error> = std::sync::OnceLock::new();
+
+/// Returns false if the reader has closed the pipe.
+fn write_out(bytes: &[u8]) -> bool {
     let mut out = std::io::stdout().lock();
-    let _ = out.write_all(bytes).and_then(|()| out.flush());
+    match out.write_all(bytes).and_then(|()| out.flush()) {
+        Err(why) if why.kind() == std::io::ErrorKind::BrokenPipe => return false,
+        Err(why) => _ = OUTPUT_ERROR.set(why),
+        Ok(()) => {}
+    }
+    true
+}
+
+/// Writes to standard output. Ignores a closed pipe.
+pub(crate) fn emit(bytes: &[u8]) {
+    write_out(bytes);
 }
 
 /// Writes the output of a command that runs until it is stopped. As in Go, the process ends when the reader closes
 /// the pipe.
 pub(crate) fn emit_live(bytes: &[u8]) {
-    let mut out = std::io::stdout().lock();
-    if out.write_all(bytes).and_then(|()| out.flush()).is_err_and(|why| why.kind() == std::io::ErrorKind::BrokenPipe) {
-        // SAFETY: both calls are safe at any time. The second call ends the process.
-        unsafe {
-            libc::signal(libc::SIGPIPE, libc::SIG_DFL);
-            libc::raise(libc::SIGPIPE);
-        }
+    if !write_out(bytes) {
+        offline::interrupt::die_of(libc::SIGPIPE);
     }
 }
 

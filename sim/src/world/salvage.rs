@@ -1,8 +1,8 @@
 //! `lockstepctl salvage` on simulated disks, and the audit of its promise: what its report does not doubt is right.
 //!
-//! At the end of an audited run, copies of one member's disk are damaged: leaves and values of the store, records of the
-//! log, or the whole store. Each copy is salvaged, with or without a backup from the middle of the faults, and compared
-//! with the member. Authentication must stay on. A failure is reported as `process`.
+//! At the end of an audited run, copies of one member's disk are damaged: leaves and values of the store, records of
+//! the log, or the whole store. Each copy is salvaged, with or without a backup from the middle of the faults, and
+//! compared with the member. Authentication must stay on. A failure is reported as `process`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

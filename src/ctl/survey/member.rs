@@ -219,7 +219,8 @@ impl Member {
             || !self.has_page() && self.status.problems.iter().any(Problem::is_loss_of_data)
     }
 
-    /// Without names, which an etcd does not tell. The call `Status` has alarms as errors, such as `memberID:10 alarm:NOSPACE`. `alarm list` would need a quorum.
+    /// Without names. The call `Status` has alarms as errors, in etcd's words: `memberID:10 alarm:NOSPACE`.
+    /// `alarm list` would need a quorum.
     pub(crate) fn alarms(&self) -> Vec<AlarmReport> {
         let parse = |problem: &Problem| {
             let field = |name: &str| problem.text.split(' ').find_map(|part| part.strip_prefix(name));

@@ -150,13 +150,14 @@ fn du_shows_the_same_tree_for_a_cluster_and_its_snapshot() {
     }
     ctl.ok("del /gone/a");
     ctl.ok("snapshot save saved.db");
-    let expected = r"    SIZE       KEYS  PREFIX
-    91 B          5  (all keys)
-    69 B          3  ├─ /registry/
-    48 B          2  │  ├─ minions/  (nodes)
-    21 B          1  │  └─ pods/
-    12 B          1  ├─ /\x1b[2J/
-    10 B          1  └─ (others)
+    let expected = r"   TOTAL     SIZE       KEYS  HISTORY  REVISIONS  PREFIX
+   745 B     91 B          5    134 B          8  (all keys)
+   384 B     69 B          3     75 B          3  ├─ /registry/
+   260 B     48 B          2     52 B          2  │  ├─ minions/  (nodes)
+   124 B     21 B          1     23 B          1  │  └─ pods/
+   153 B      0 B          0     33 B          3  ├─ /gone/
+   106 B     12 B          1     14 B          1  ├─ /\x1b[2J/
+   102 B     10 B          1     12 B          1  └─ (others)
 ";
     assert_eq!(ctl.ok("du"), expected);
     for more in ["", "/registry/ --limit 2", "--depth 1 --sort-by keys -w json", "/none"] {

@@ -75,7 +75,8 @@ fn changes_are_shown_and_undone_and_so_is_the_undo() {
 
         ctl.ok("compaction 7");
         assert_eq!(rows(&ctl.ok("history /a/2"), has_times)[0], "7, put, \"\\x1b[2J\"");
-        ctl.fails("undo --prefix /a/ --to-revision 5", "has been compacted; `undo --source`");
+        ctl.fails("undo --prefix /a/ --to-revision 5", "has been compacted; --source");
+        ctl.fails("history --prefix /a/ --from 2 --to 5", "has been compacted");
         ctl.fails("undo --prefix /a/ --to-revision 500", "has not reached revision 500");
         ctl.fails("undo --prefix /a/ --to-time 1h␣ago", "no member knows the revision");
         ctl.fails("undo --prefix= --to-revision 7", "must not be empty");

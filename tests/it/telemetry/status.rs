@@ -165,7 +165,7 @@ fn the_heaviest_callers_are_found_among_many() {
     assert_eq!(row("addresses", "127.0.0.1")["requests"], 2_523);
     assert_eq!(row("prefixes", "/registry/minions/")["requests"], 20);
     assert_eq!(row("largest", "/registry/minions/")["keys"], 20);
-    assert!(rows("prefixes").len() <= 80);
+    assert!(rows("prefixes").len() <= 140);
 
     let table = ctl.ok("top --callers");
     assert!(

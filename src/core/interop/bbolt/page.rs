@@ -75,7 +75,10 @@ impl Meta {
                     "it was written on a big-endian machine, which is not supported".to_string(),
                 ));
             }
-            found => return Err(Error::NotBbolt(format!("its magic number is {found:08x}, not {MAGIC:08x}"))),
+            found => {
+                let advice = "if it is compressed or encrypted, unpack it first";
+                return Err(Error::NotBbolt(format!("its magic number is {found:08x}, not {MAGIC:08x}; {advice}")));
+            }
         }
         if u32_at(bytes, 4) != VERSION {
             return Err(Error::Version { found: u32_at(bytes, 4) });

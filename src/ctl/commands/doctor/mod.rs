@@ -47,7 +47,7 @@ use crate::flags::{Flags, Kind, flag};
 use crate::offline::backups;
 use crate::printer::Format;
 use crate::progress::waiting;
-use crate::survey::{self, Scope};
+use crate::survey::{self, Scope, Silence};
 use crate::tree::Command;
 use crate::{Action, Context, Failure, code, emit, leaf, missing};
 
@@ -116,6 +116,9 @@ fn of_cluster(context: &mut Context, shell: &Shell) -> Result<Report, Failure> {
         let errors = Vec::from_iter(facts.silent.iter().map(|(endpoint, why)| format!("{endpoint}: {why}"))).join("; ");
         let advice = match facts.refusal() {
             _ if facts.expired().next().is_some() => format!("a certificate has expired. {RENEW}: see `pki renew`"),
+            Some((_, why)) if Silence::of(why) == Silence::OwnCertificateExpired => {
+                "the certificate in --cert has expired: renew it with `pki renew`".to_owned()
+            }
             Some(_) => format!("members run, but do not admit this client. {CREDENTIALS}"),
             None => format!("{NO_ANSWER}. {}", shell.if_it_exits(&facts.given)),
         };

@@ -54,6 +54,10 @@ struct Observed<'a> {
 impl Archived {
     /// `place` is a URL or a directory.
     pub(super) fn open(flags: &Flags, place: &[u8]) -> Result<Archived, Failure> {
+        if path_of(place).join("member").is_dir() {
+            let advice = "start its member, or restore it with `snapshot restore`";
+            return Err(failed(format!("{} is a data directory, and no archive: {advice}", word(place))));
+        }
         let directory = Url::from_file_path(path_of(&absolute(place))).ok().filter(|_| path_of(place).is_dir());
         let url = directory.as_ref().map_or(place, |url| url.as_str().as_bytes());
         let (bucket, named) = (archive::open(flags, url)?, archive::timeline(flags));
@@ -63,6 +67,10 @@ impl Archived {
 
     pub(super) fn plan(&self, timeline: Option<u64>, target: Target) -> Result<Plan, Failure> {
         plan(&self.bucket, &self.timelines, timeline, target).map_err(failed)
+    }
+
+    pub(super) fn bucket(&self) -> &dyn Bucket {
+        &self.bucket
     }
 
     /// The timelines with this cluster ID, the newest first.

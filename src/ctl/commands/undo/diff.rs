@@ -11,10 +11,11 @@ use lockstep_host::golang::base64;
 use lockstep_host::text::time;
 use lockstep_proto::etcdserverpb::WatchCreateRequest;
 use lockstep_proto::etcdserverpb::watch_create_request::FilterType;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::archived::Archived;
 use super::clocks::Clocks;
+use super::listing::Listing;
 use super::past::{self, Written};
 use super::reader::{Reader, SOURCE, Stored, revision_in};
 use super::selection::{PATTERN, PREFIX, Selection};
@@ -70,15 +71,17 @@ fn diff(context: &mut Context) -> Result<(), Failure> {
         Reader::Stored(Stored::Archive(archive)) => diff_in_archive(&archive, targets, &selection)?,
         Reader::Stored(Stored::Snapshot(store)) => diff_in_snapshot(&store.applier.view(), targets, &selection)?,
     };
-    let (mut rows, mut list) = (Vec::new(), Vec::new());
+    let mut listing = Listing::new(&context.printer)?;
     for Change { key, old, mod_revision, .. } in changes {
         let what = old.map_or("added", |_| if mod_revision == 0 { "deleted" } else { "changed" });
         let (revision, unix_ms) = last.get(&key).copied().unwrap_or((mod_revision, None));
         let time = unix_ms.map(time::show);
-        list.push(json!({ "revision": revision, "time": time, "change": what, "key": base64(&key) }));
-        rows.push(vec![revision.to_string(), time.unwrap_or_else(|| "-".to_owned()), what.to_owned(), shown(&key)]);
+        listing.add(
+            || vec![revision.to_string(), time.as_deref().unwrap_or("-").to_owned(), what.to_owned(), shown(&key)],
+            || json!({ "revision": revision, "time": time, "change": what, "key": base64(&key) }),
+        );
     }
-    context.printer.listing(&["revision", "time", "change", "key"], rows, &Value::Array(list))
+    listing.finish(&["revision", "time", "change", "key"])
 }
 
 fn diff_in_cluster(client: Client, flags: &Flags, selection: &Selection) -> Result<(Vec<Change>, Last), Failure> {

@@ -1,7 +1,6 @@
 //! `history`: every write of the selected keys, in the order of revisions. Each is printed as it is found.
 
 use std::collections::VecDeque;
-use std::io::IsTerminal;
 
 use lockstep_core::member::archive::catalog::Target;
 use lockstep_core::mvcc::View;
@@ -10,23 +9,23 @@ use lockstep_host::golang::base64;
 use lockstep_host::text::time;
 use lockstep_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use lockstep_proto::mvccpb::KeyValue;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::archived::Archived;
 use super::clocks::Clocks;
+use super::listing::Listing;
 use super::past::{self, End, Written};
 use super::reader::{Reader, SOURCE, Stored};
 use super::selection::{PATTERN, PREFIX, Selection};
-use super::span::{self, ARCHIVE};
+use super::span::{self, ARCHIVE, Window};
 use super::{kubernetes, requests, shown, shown_value, states};
 use crate::client::Client;
 use crate::commands::archive::{IDENTITY, INSTANCE, TIMELINE};
 use crate::commands::snapshot::{ANY_DIGEST, failed};
 use crate::flags::{Flags, Kind, flag};
-use crate::printer::{Format, Printer, Rows};
 use crate::progress::Stages;
 use crate::tree::Command;
-use crate::{Action, Context, Failure, emit_live, leaf, say_error, say_error_bytes};
+use crate::{Action, Context, Failure, leaf, say_error};
 
 pub(crate) const HISTORY: Command = Command {
     flags: &[
@@ -45,8 +44,8 @@ pub(crate) const HISTORY: Command = Command {
     ],
     long:
         "With --write-out=simple every change is a line of comma-separated items: revision, time, user, put or delete,
-key, value. For a single key, user and key are left out. Long values are cut; --write-out=json has everything whole.
-Members know the times since their last start. Only an archive knows users.
+key, value. Only an archive knows users: for a single key from elsewhere, user and key are left out. Members know the
+times since their last start. Long values are cut; --write-out=json has everything whole.
 ",
     ..leaf(
         "history",
@@ -59,15 +58,11 @@ Members know the times since their last start. Only an archive knows users.
 /// One watch reads about so many bytes. Each event counts for at least the second number.
 const WATCH_BYTES: usize = 16 << 20;
 const EVENT_BYTES: usize = 256;
-const OUTPUT_BYTES: usize = 64 << 10;
 
-/// The output. Only a table waits for its last row.
 struct List<'a> {
-    printer: &'a Printer,
-    is_of_one_key: bool,
-    count: u64,
-    text: String,
-    rows: Rows,
+    out: Listing<'a>,
+    /// Without user and key.
+    is_short: bool,
 }
 
 /// The events of one range that are not printed yet.
@@ -83,7 +78,10 @@ fn history(context: &mut Context) -> Result<(), Failure> {
     // An error in these flags must not wait for a large file.
     let (from, to) = (span::target(&context.flags, "from")?, span::target(&context.flags, "to")?);
     let reader = Reader::open(context, ARCHIVE.name)?;
-    let mut list = List::new(&context.printer, selection.key.is_some())?;
+    let mut list = List {
+        out: Listing::new(&context.printer)?,
+        is_short: selection.key.is_some() && !matches!(reader, Reader::Stored(Stored::Archive(_))),
+    };
     let read = match reader {
         Reader::Cluster(client) => in_cluster(*client, &context.flags, &selection, &mut list),
         Reader::Stored(Stored::Archive(archive)) => in_archive(&archive, (from, to), &selection, &mut list),
@@ -91,8 +89,8 @@ fn history(context: &mut Context) -> Result<(), Failure> {
             in_snapshot(&store.applier.view(), (from, to), &selection, &mut list)
         }
     };
-    list.flush();
-    read.and_then(|()| list.finish())
+    list.out.flush();
+    read.and_then(|()| list.out.finish(&columns(list.is_short, ["revision", "time", "user", "change", "key", "value"])))
 }
 
 fn in_cluster(client: Client, flags: &Flags, selection: &Selection, list: &mut List) -> Result<(), Failure> {
@@ -114,6 +112,9 @@ fn in_cluster(client: Client, flags: &Flags, selection: &Selection, list: &mut L
                 let text = format!("the history up to revision {compacted} was compacted while it was read");
                 return Err(failed(format!("{text}; the list ends at revision {printed}")));
             }
+            if until < compacted {
+                return Err(states::compacted(until));
+            }
             stages.clear();
             say_compacted(compacted);
             feeds.iter_mut().try_for_each(|feed| feed.begin_at(&client, compacted, (since, until)))?;
@@ -130,50 +131,46 @@ fn in_cluster(client: Client, flags: &Flags, selection: &Selection, list: &mut L
             .into_iter()
             .for_each(|one| list.add(Written { unix_ms: times.get(&one.kv.mod_revision).copied(), ..one }));
         printed = Some(reached);
-        stages.count("writes", list.count);
+        stages.count("writes", list.out.count);
     }
     Ok(())
 }
 
+/// Unlike a restore, a list needs no exact state at its ends. So it has what the archive has, and says how far that goes.
 fn in_archive(
     archive: &Archived,
     (from, to): (Target, Target),
     selection: &Selection,
     list: &mut List,
 ) -> Result<(), Failure> {
-    let (mut stages, start) = (Stages::default(), archive.plan(archive.named, from)?);
-    let end = archive.plan(if from == Target::Newest { archive.named } else { Some(start.timeline.number) }, to)?;
-    let mut since = match from {
-        Target::Newest => 0,
-        Target::Revision(revision) => revision,
-        _ => archive.rebuild(&start, &mut stages)?.applier.view().rev(),
-    };
-    let until = if let Target::Revision(revision) = to { revision } else { i64::MAX };
-    span::check_order(since, until)?;
-    if matches!((from, to), (Target::Time { unix_ms }, Target::Time { unix_ms: end_ms }) if unix_ms > end_ms) {
-        return Err(failed("--from is after --to"));
-    }
-    for stretch in span::stretches(archive, &end) {
-        let (number, first) = (end.timeline.number, stretch.from());
-        if stretch.to.revision < since || first.index > end.last_index {
-            continue;
-        }
-        let plan = archive.plan(Some(number), Target::Index(stretch.last_index.min(end.last_index)))?;
-        // A snapshot repeats writes of the stretch before it, and the write that a compaction has left of the key.
-        let mut known = since;
-        archive.walk(&plan, since, selection.key.as_ref(), &mut stages, &mut |change| {
-            let revision = change.kv.mod_revision;
-            let is_new = revision > if selection.key.is_some() { known } else { since };
-            if is_new && revision <= until && selection.has(&change.kv.key) {
-                known = revision;
+    let (window, mut stages, mut known) = (Window::of(from, to)?, Stages::default(), 0);
+    for (timeline, stretch) in window.stretches(archive)? {
+        let number = timeline.timeline.number;
+        let exact = timeline.plan(archive.bucket(), to).ok().flatten();
+        let plan = match exact.filter(|plan| plan.snapshots[0] == stretch.snapshots[0]) {
+            Some(plan) => plan,
+            None => archive.plan(Some(number), Target::Index(stretch.last_index))?,
+        };
+        let earlier = plan.snapshots.iter().rfind(|snapshot| window.begins_after(snapshot.moment));
+        let (base, mut last_ms) = (earlier.unwrap_or(&plan.snapshots[0]).moment, None);
+        let mut repeated = known;
+        archive.walk(&plan, base.revision, selection.key.as_ref(), &mut stages, &mut |change| {
+            // A snapshot has no times. It repeats the writes of earlier stretches, and the one that a compaction has left.
+            let (revision, is_in_snapshot) = (change.kv.mod_revision, change.kv.mod_revision <= base.revision);
+            last_ms = change.unix_ms.or(last_ms);
+            let unix_ms = last_ms.unwrap_or(base.unix_ms);
+            let is_repeat = is_in_snapshot && revision <= repeated;
+            if !is_repeat && window.has(revision, unix_ms) && selection.has(&change.kv.key) {
+                repeated = if selection.key.is_some() { revision } else { repeated };
                 list.add(change);
             }
         })?;
-        since = known;
+        known = stretch.to.revision;
         stages.clear();
-        list.flush();
-        let (first, last, time) = (first.revision, stretch.to.revision, time::show(stretch.to.unix_ms));
-        say_error(&format!("Timeline {number} has the revisions from {first} to {last}, until {time}."));
+        list.out.flush();
+        let [first, last] =
+            [stretch.from(), stretch.to].map(|it| format!("{} ({})", it.revision, time::show(it.unix_ms)));
+        say_error(&format!("Timeline {number} has the revisions from {first} to {last}."));
     }
     Ok(())
 }
@@ -248,63 +245,24 @@ impl Feed {
 }
 
 impl List<'_> {
-    fn new(printer: &Printer, is_of_one_key: bool) -> Result<List<'_>, Failure> {
-        if matches!(printer.format, Format::Fields | Format::Protobuf) {
-            printer.listing(&[], Vec::new(), &Value::Null)?;
-        }
-        Ok(List { printer, is_of_one_key, count: 0, text: String::new(), rows: Vec::new() })
-    }
-
-    fn add(
-        &mut self,
-        Written { kv: KeyValue { key, value, mod_revision, lease, .. }, is_deletion, unix_ms, user }: Written,
-    ) {
+    fn add(&mut self, Written { kv, is_deletion, unix_ms, user }: Written) {
         let (time, change) = (unix_ms.map(time::show), if is_deletion { "delete" } else { "put" });
-        if self.printer.format == Format::Json {
-            let item = json!({
-                "revision": mod_revision, "time": time, "user": user.as_deref(), "change": change,
-                "key": base64(&key), "value": base64(&value), "lease": lease,
-            });
-            self.text += if self.count == 0 { "[" } else { "," };
-            self.text += &item.to_string();
-        } else {
+        let (KeyValue { key, value, mod_revision, lease, .. }, user) = (kv, user.as_deref());
+        let row = || {
             let (unknown, value) = (|| "-".to_owned(), if is_deletion { String::new() } else { shown_value(&value) });
-            let (time, user) = (time.unwrap_or_else(unknown), user.map_or_else(unknown, |it| shown(it.as_bytes())));
-            let row = self.columns([mod_revision.to_string(), time, user, change.to_owned(), shown(&key), value]);
-            match self.printer.format {
-                Format::Table => self.rows.push(row),
-                _ => self.text += &(row.join(", ") + "\n"),
-            }
-        }
-        self.count += 1;
-        if self.text.len() >= OUTPUT_BYTES {
-            self.flush();
-        }
+            let (time, user) =
+                (time.clone().unwrap_or_else(unknown), user.map_or_else(unknown, |it| shown(it.as_bytes())));
+            columns(self.is_short, [mod_revision.to_string(), time, user, change.to_owned(), shown(&key), value])
+        };
+        self.out.add(row, || {
+            json!({
+                "revision": mod_revision, "time": time, "user": user, "change": change,
+                "key": base64(&key), "value": base64(&value), "lease": lease,
+            })
+        });
     }
+}
 
-    fn columns<T>(&self, [revision, time, user, change, key, value]: [T; 6]) -> Vec<T> {
-        if self.is_of_one_key {
-            vec![revision, time, change, value]
-        } else {
-            vec![revision, time, user, change, key, value]
-        }
-    }
-
-    fn flush(&mut self) {
-        // The line may have a progress bar.
-        if !self.text.is_empty() && std::io::stdout().is_terminal() && std::io::stderr().is_terminal() {
-            say_error_bytes(b"\r\x1b[K");
-        }
-        emit_live(std::mem::take(&mut self.text).as_bytes());
-    }
-
-    fn finish(self) -> Result<(), Failure> {
-        let head = self.columns(["revision", "time", "user", "change", "key", "value"]);
-        match self.printer.format {
-            Format::Table => return self.printer.listing(&head, self.rows, &Value::Null),
-            Format::Json => emit_live(if self.count == 0 { b"[]\n" } else { b"]\n" }),
-            _ => {}
-        }
-        Ok(())
-    }
+fn columns<T>(is_short: bool, [revision, time, user, change, key, value]: [T; 6]) -> Vec<T> {
+    if is_short { vec![revision, time, change, value] } else { vec![revision, time, user, change, key, value] }
 }

@@ -14,6 +14,7 @@
 //! states      reads the selected keys at one moment, and compares two moments
 //! history     the command `history`
 //! diff        the command `diff`
+//! listing     prints their lists
 //! plan        shows the plan of `undo`
 //! commands    the commands that resume it and take it back
 //! write       carries it out
@@ -26,6 +27,7 @@ mod commands;
 mod diff;
 mod history;
 mod kubernetes;
+mod listing;
 mod past;
 mod plan;
 pub(super) mod reader;

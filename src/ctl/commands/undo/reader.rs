@@ -46,9 +46,9 @@ impl Reader {
             return Ok(Reader::Stored(Stored::Archive(Box::new(Archived::open(flags, place)?))));
         }
         let snapshot = open(name, place)?;
-        check_digest(flags, &path_of(place))?;
         let store = load(&snapshot, &mut Stages::default());
         let store = store.map_err(|why| failed(format!("--{name} {}: {why}", word(place))))?;
+        check_digest(flags, &path_of(place))?;
         Ok(Reader::Stored(Stored::Snapshot(Box::new(store))))
     }
 }

@@ -200,8 +200,8 @@ impl<'a> Sources<'a> {
         if must_be_own && self.timeline_of(archive, revision).is_some_and(|own| own.timeline.number != timeline) {
             return Err(failed(format!(
                 "the old state is of timeline {timeline}, and this cluster has used revision {revision} for other \
-                 writes since. `--source URL --timeline {timeline} --allow-other-history` instead of --archive-url takes \
-                 it anyway"
+                 writes since. `--source URL --timeline {timeline} --allow-other-history` instead of --archive-url \
+                 takes it anyway"
             )));
         }
         let flags = format!("--source {} --timeline {timeline} --to-index {index}", archive.words);

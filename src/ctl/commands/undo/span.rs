@@ -1,6 +1,9 @@
 //! The flags `--from` and `--to` of `history` and `diff`, for each source.
 
-use lockstep_core::member::archive::catalog::{Plan, Stretch, Target};
+use std::cmp::Ordering;
+
+use lockstep_core::member::archive::catalog::{Contents, Plan, Stretch, Target};
+use lockstep_core::member::moments::Moment;
 use lockstep_host::text::time;
 
 use super::archived::Archived;
@@ -11,6 +14,70 @@ use crate::flags::{Flag, Flags, Kind, flag};
 use crate::{Failure, code, say_error};
 
 pub(super) const ARCHIVE: Flag = flag("archive-url", Kind::Text, "", "the same as --source, for an archive");
+
+/// The writes after `--from`, up to `--to`.
+pub(super) struct Window {
+    from: Target,
+    to: Target,
+}
+
+impl Window {
+    pub(super) fn of(from: Target, to: Target) -> Result<Window, Failure> {
+        match (from, to) {
+            (Target::Revision(from), Target::Revision(to)) => check_order(from, to)?,
+            (Target::Time { unix_ms }, Target::Time { unix_ms: end_ms }) if unix_ms > end_ms => {
+                return Err(Failure::new(code::BAD_ARGS, "--from is after --to"));
+            }
+            _ => {}
+        }
+        Ok(Window { from, to })
+    }
+
+    pub(super) fn has(&self, revision: i64, unix_ms: u64) -> bool {
+        compare(revision, unix_ms, self.from).is_none_or(Ordering::is_gt) && !self.ends_before(revision, unix_ms)
+    }
+
+    pub(super) fn begins_after(&self, moment: Moment) -> bool {
+        compare(moment.revision, moment.unix_ms, self.from).is_some_and(Ordering::is_le)
+    }
+
+    /// The stretches that touch this window, the oldest first. Without `--from`, only those of one timeline.
+    pub(super) fn stretches<'a>(&self, archive: &'a Archived) -> Result<Vec<(&'a Contents, &'a Stretch)>, Failure> {
+        let named = archive.timelines.iter().filter(|one| archive.named.is_none_or(|it| it == one.timeline.number));
+        let mut found = Vec::from_iter(named.flat_map(|one| one.stretches.iter().map(move |stretch| (one, stretch))));
+        // A first snapshot has the history before it, but without times.
+        let is_later = |first: Moment| matches!(self.to, Target::Time { unix_ms } if first.unix_ms > unix_ms);
+        let is_earlier = |last: Moment| compare(last.revision, last.unix_ms, self.from).is_some_and(Ordering::is_lt);
+        let mut is_complete = false;
+        found.retain(|(_, stretch)| {
+            let is_needed = !is_later(stretch.from()) && !is_earlier(stretch.to);
+            let is_needless = is_complete && self.ends_before(stretch.from().revision, stretch.from().unix_ms);
+            is_complete |= self.ends_before(stretch.to.revision + 1, stretch.to.unix_ms);
+            is_needed && !is_needless
+        });
+        let Some(newest) = found.last().map(|(one, _)| one.timeline.number) else {
+            return Err(failed("the archive has nothing between --from and --to; `archive status` shows what it has"));
+        };
+        if self.from == Target::Newest && found[0].0.timeline.number != newest {
+            found.retain(|(one, _)| one.timeline.number == newest);
+            say_error("The archive has older timelines, too. To list them, give --from or --timeline.");
+        }
+        Ok(found)
+    }
+
+    fn ends_before(&self, revision: i64, unix_ms: u64) -> bool {
+        compare(revision, unix_ms, self.to).is_some_and(Ordering::is_gt)
+    }
+}
+
+/// `None` for a flag that is not given.
+fn compare(revision: i64, unix_ms: u64, with: Target) -> Option<Ordering> {
+    match with {
+        Target::Revision(theirs) => Some(revision.cmp(&theirs)),
+        Target::Time { unix_ms: theirs } => Some(unix_ms.cmp(&theirs)),
+        Target::Newest | Target::Index(_) => None,
+    }
+}
 
 /// The moment that a flag names, by its revision or by a time.
 pub(super) fn target(flags: &Flags, name: &str) -> Result<Target, Failure> {

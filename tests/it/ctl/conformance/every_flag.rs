@@ -11,7 +11,8 @@ pub(super) fn was_there(transcripts: &[(String, Said)]) {
     use ctl::commands::{user, watch};
     let commands: &[(&str, &[Flag])] = &[
         ("", ctl::GLOBAL),
-        ("get", get::FLAGS),
+        // etcdctl has no `--source`, and none of the flags after it.
+        ("get", &get::FLAGS[..get::FLAGS.len() - 5]),
         ("put", put::FLAGS),
         ("del", del::FLAGS),
         ("txn", txn::FLAGS),

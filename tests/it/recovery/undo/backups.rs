@@ -89,5 +89,33 @@ fn a_damaged_source_is_named() {
             ctl.fails(&format!("{command} --source {name}"), name);
         }
     }
+    fs::write(cluster.dir().join("old.db.age"), "age-encryption.org/v1\n".repeat(1_000)).expect("a file");
+    ctl.fails("du --source old.db.age", "not an etcd (bbolt) database");
+    let full = ctl.command("get /k --source old.db").stdout(fs::File::create("/dev/full").expect("a device")).output();
+    assert!(String::from_utf8_lossy(&full.expect("it runs").stderr).contains("the output is incomplete"));
     ctl.fails("get /k --source=", "must not be empty");
+}
+
+#[test]
+fn a_list_goes_on_after_a_restore_and_may_reach_beyond_the_archive() {
+    let (mut cluster, ctl) = archiving();
+    run_all(&ctl, &["put /k kept", "snapshot save old.db", "put /k abandoned"]);
+    wait_archived(&cluster);
+    cluster.members[0].kill();
+    ctl.ok("snapshot restore old.db --data-dir restored");
+    let restored = cluster.dir().join("restored");
+    cluster.members[0].switch_to(Kind::Lockstepd, &restored);
+    cluster.members[0].restart();
+    ctl.ok("put /k new");
+    let values = |flags: &str| {
+        let listed = ctl.ok(&format!("history --prefix / --source archive {flags}"));
+        Vec::from_iter(listed.lines().filter_map(|line| line.rsplit(", ").next())).join(" ")
+    };
+    crate::util::wait::eventually("all writes are listed", || values("--from 1") == "kept abandoned new");
+    assert_eq!(values(&format!("--from 1h␣ago --to {}", crate::recovery::archive::now())), "kept abandoned new");
+    assert_eq!(
+        [values("--from 2 --to 3"), values("--timeline 1"), values("")],
+        ["abandoned", "kept abandoned", "kept new"]
+    );
+    ctl.fails("history /k --source archive --from 2h␣ago --to 1h␣ago", "has nothing between");
 }

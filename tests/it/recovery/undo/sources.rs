@@ -110,7 +110,7 @@ fn a_plan_is_not_widened_because_the_archive_fails() {
     run_all(&ctl, &["put /a 1", "put /later 1", "snapshot save old.db", "del /a", "del /later", "compaction 5"]);
     wait_archived(&cluster);
     let resume = "undo --prefix / --from old.db --archive-url archive --planned-at 4 --dry-run";
-    assert!(ctl.ok(resume).starts_with("+ /a\nPlan"));
+    assert!(ctl.ok(resume).starts_with("+ /a\n    1\nPlan"));
     for object in
         std::fs::read_dir(cluster.dir().join("archive/000001/log/000000000000/0000")).expect("a log").flatten()
     {
@@ -155,8 +155,8 @@ fn history_and_diff_read_an_archive_without_a_cluster() {
     wait_archived(&cluster);
     cluster.members[0].kill();
     let read = |command: &str| rows(&ctl.ok(&format!("{command} --archive-url archive")), true);
-    assert_eq!(read("history /a"), ["2, put, one", "4, put, two", "5, delete, "]);
-    assert_eq!(read(&format!("history /b --from {then}")), ["6, put, two"]);
+    assert_eq!(read("history /a"), ["2, -, put, /a, one", "4, -, put, /a, two", "5, -, delete, /a, "]);
+    assert_eq!(read(&format!("history /b --from {then}")), ["6, -, put, /b, two"]);
     assert_eq!(read(&format!("diff --prefix / --from {then}")), ["5, deleted, /a", "6, changed, /b", "7, added, /c"]);
     assert_eq!(read("diff --prefix / --from 3 --to 4"), ["4, changed, /a"]);
 }
