@@ -1,5 +1,6 @@
 //! From etcd to Lockstep and back: files, data directories and mixed clusters.
 
+pub mod defaults;
 pub mod export;
 pub mod import;
 pub mod in_place;

@@ -136,7 +136,7 @@ fn in_cluster(client: Client, flags: &Flags, selection: &Selection, list: &mut L
     Ok(())
 }
 
-/// Unlike a restore, a list needs no exact state at its ends. So it has what the archive has, and says how far that goes.
+/// Unlike a restore, a list needs no exact state at its ends. It has what the archive has, and says how far that is.
 fn in_archive(
     archive: &Archived,
     (from, to): (Target, Target),
@@ -155,7 +155,7 @@ fn in_archive(
         let (base, mut last_ms) = (earlier.unwrap_or(&plan.snapshots[0]).moment, None);
         let mut repeated = known;
         archive.walk(&plan, base.revision, selection.key.as_ref(), &mut stages, &mut |change| {
-            // A snapshot has no times. It repeats the writes of earlier stretches, and the one that a compaction has left.
+            // A snapshot has no times. It repeats earlier stretches, and the write that a compaction has left.
             let (revision, is_in_snapshot) = (change.kv.mod_revision, change.kv.mod_revision <= base.revision);
             last_ms = change.unix_ms.or(last_ms);
             let unix_ms = last_ms.unwrap_or(base.unix_ms);

@@ -40,6 +40,12 @@ fn only_the_outvoted_member_stops() {
         replicate_value(&cluster);
         cluster.members[2].terminate();
         tamper(&cluster.members[2].data_dir);
+        if ours.is_empty() {
+            // An etcd serves such data.
+            cluster.members[2].restart();
+            assert_eq!(cluster.value(2, "key").as_deref(), Some(OTHER));
+            cluster.members[2].terminate();
+        }
         let (old, made) = (cluster.members[2].data_dir.clone(), cluster.dir().join("made"));
         super::import(&old, &made);
         cluster.members[2].switch_to(Kind::Lockstepd, &made);
