@@ -7,8 +7,8 @@ use lockstep_core::member::apply::range::range;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{RangeOptions, Read};
 use lockstep_host::golang::quote;
+use lockstep_proto::etcdserverpb::RangeRequest;
 use lockstep_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use lockstep_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use super::archive::{IDENTITY, INSTANCE, TIMELINE};
 use super::snapshot::{ANY_DIGEST, failed};
@@ -72,37 +72,33 @@ fn choose_output(context: &mut Context) -> Result<&Printer, Failure> {
     Ok(printer)
 }
 
-/// Plain lists are printed in pages. On a terminal, keys and values with control characters are quoted.
+/// Whole lists in the order of keys are printed in pages. On a terminal, texts with control characters are quoted.
 fn print_stored(printer: &Printer, view: &View, request: RangeRequest) -> Result<(), Failure> {
-    let print = |mut response: RangeResponse| {
-        let is_read_by_a_person = printer.format == Format::Simple && !printer.hex && std::io::stdout().is_terminal();
+    let is_read_by_a_person = printer.format == Format::Simple && !printer.hex && std::io::stdout().is_terminal();
+    let read = |request: &RangeRequest| {
+        let mut response = range(view, request).map_err(failed)?;
         let texts = response.kvs.iter_mut().flat_map(|kv| [&mut kv.key, &mut kv.value]).filter(|_| is_read_by_a_person);
         for text in texts {
             if !str::from_utf8(text).is_ok_and(|it| it.chars().all(|c| !c.is_control() || c == '\n' || c == '\t')) {
                 *text = quote(text).into();
             }
         }
-        printer.range(&response)
+        Ok(response)
     };
-    let RangeRequest { mut key, range_end, revision, keys_only, serializable, .. } = request.clone();
-    let plain = RangeRequest {
-        key: key.clone(),
-        range_end: range_end.clone(),
-        revision,
-        keys_only,
-        serializable,
-        ..Default::default()
-    };
-    if printer.format != Format::Simple || request != plain || range_end.is_empty() {
-        return print(range(view, &request).map_err(failed)?);
+    let is_in_order = request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend;
+    let is_list = !request.range_end.is_empty() && request.limit == 0 && !request.count_only;
+    if !is_in_order || !is_list || !matches!(printer.format, Format::Simple | Format::Json) {
+        return printer.range(&read(&request)?);
     }
-    loop {
-        let options = RangeOptions { rev: revision, limit: PAGE_KEYS, ..RangeOptions::default() };
-        let Some(last) = view.heads(&key, &range_end, options).map_err(failed)?.kvs.pop() else { return Ok(()) };
-        let end = Bytes::from([&last.key[..], b"\0"].concat());
-        print(range(view, &RangeRequest { key, range_end: end.clone(), ..plain.clone() }).map_err(failed)?)?;
-        key = end;
-    }
+    let mut next = Some(request.key.clone());
+    printer.pages(std::iter::from_fn(|| {
+        let (key, options) =
+            (next.take()?, RangeOptions { rev: request.revision, limit: PAGE_KEYS, ..Default::default() });
+        Some(view.heads(&key, &request.range_end, options).map_err(failed).and_then(|heads| {
+            next = heads.kvs.get(PAGE_KEYS - 1).map(|last| Bytes::from([&last.key[..], b"\0"].concat()));
+            read(&RangeRequest { key, range_end: next.clone().unwrap_or(request.range_end.clone()), ..request.clone() })
+        }))
+    }))
 }
 
 /// Builds the request from flags and arguments.

@@ -109,6 +109,20 @@ pub(super) fn range(response: &RangeResponse) -> String {
     object.truth("more", response.more).number("count", response.count).end()
 }
 
+/// The text of [`range`] before the first pair. [`next_pairs`] and [`range_end`] continue it.
+pub(super) fn range_start(header: &Option<ResponseHeader>) -> String {
+    Object::new().header(header).0
+}
+
+pub(super) fn next_pairs(before: usize, kvs: &[KeyValue]) -> String {
+    let next = |(nth, kv)| format!("{}{}", if nth == 0 { ",\"kvs\":[" } else { "," }, pair(kv));
+    (before..).zip(kvs).map(next).collect()
+}
+
+pub(super) fn range_end(pairs: usize, count: i64) -> String {
+    Object(if pairs > 0 { "]" } else { "" }.to_owned()).number("count", count).end() + "\n"
+}
+
 pub(super) fn put(response: &PutResponse) -> String {
     let object = Object::new().header(&response.header);
     match &response.prev_kv {

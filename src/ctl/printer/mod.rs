@@ -83,6 +83,21 @@ impl Printer {
         })
     }
 
+    /// Prints pages like one response with all their keys, in the simple format or in JSON. There is at least one.
+    pub(crate) fn pages(&self, pages: impl Iterator<Item = Result<RangeResponse, Failure>>) -> Result<(), Failure> {
+        if self.format != Format::Json {
+            return pages.into_iter().try_for_each(|page| self.range(&page?));
+        }
+        let (mut pairs, mut count) = (0, 0);
+        for (nth, page) in pages.enumerate() {
+            let page = page?;
+            let start = if nth == 0 { json::range_start(&page.header) } else { String::new() };
+            self.show((start + &json::next_pairs(pairs, &page.kvs)).into())?;
+            (pairs, count) = (pairs + page.kvs.len(), count + page.count);
+        }
+        self.show(json::range_end(pairs, count).into())
+    }
+
     pub fn put(&self, response: &PutResponse) -> Result<(), Failure> {
         self.show(match self.format {
             Format::Simple => simple::put(self, response),

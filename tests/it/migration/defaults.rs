@@ -31,7 +31,8 @@ fn a_watch_that_resumes_after_a_restore_is_cancelled() {
         cluster.members[0].switch_to(kind, &restored);
         cluster.members[0].restart();
         ["first", "second", "third"].iter().for_each(|value| cluster.set(0, "key", value));
-        let mut watch = cluster.client(0).watch(WatchCreateRequest { start_revision: next, ..watch_of("key") });
+        let client = cluster.client(0);
+        let mut watch = client.watch(WatchCreateRequest { start_revision: next, ..watch_of("key") });
         let told = std::iter::repeat_with(|| watch.next().expect("a response")).find(|it| !it.created).expect("one");
         let values = Vec::from_iter(told.events.iter().filter_map(|event| Some(&event.kv.as_ref()?.value[..])));
         let expected = if kind == Kind::Lockstepd { (true, vec![]) } else { (false, vec![&b"third"[..]]) };

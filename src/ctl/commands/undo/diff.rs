@@ -1,9 +1,8 @@
 //! `diff`: the keys that differ between two states, and when they have last changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use lockstep_core::member::archive::catalog::Target;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{Read, Revision};
@@ -57,97 +56,142 @@ added, changed or deleted; key.
     )
 };
 
-/// For each key, the revision and the time of its last change.
-type Last = BTreeMap<Bytes, (i64, Option<u64>)>;
+/// The revision at which each key was last deleted. A state does not tell that.
+type Deletions = HashMap<Box<[u8]>, i64>;
+
+/// The times of some revisions, as far as they are known.
+type Times<'a> = &'a mut dyn FnMut(&[i64]) -> BTreeMap<i64, u64>;
+
+struct Diff<'a> {
+    selection: &'a Selection,
+    listing: Listing<'a>,
+    stages: Stages,
+}
 
 fn diff(context: &mut Context) -> Result<(), Failure> {
-    let selection = Selection::of(&context.flags, "diff")?;
+    let selection = &Selection::of(&context.flags, "diff")?;
     if !context.flags.changed("from") {
         return Err(Failure::new(code::BAD_ARGS, "diff needs --from, with a revision or a time"));
     }
     let targets = (target(&context.flags, "from")?, target(&context.flags, "to")?);
-    let (changes, last) = match Reader::open(context, ARCHIVE.name)? {
-        Reader::Cluster(client) => diff_in_cluster(*client, &context.flags, &selection)?,
-        Reader::Stored(Stored::Archive(archive)) => diff_in_archive(&archive, targets, &selection)?,
-        Reader::Stored(Stored::Snapshot(store)) => diff_in_snapshot(&store.applier.view(), targets, &selection)?,
-    };
-    let mut listing = Listing::new(&context.printer)?;
-    for Change { key, old, mod_revision, .. } in changes {
-        let what = old.map_or("added", |_| if mod_revision == 0 { "deleted" } else { "changed" });
-        let (revision, unix_ms) = last.get(&key).copied().unwrap_or((mod_revision, None));
-        let time = unix_ms.map(time::show);
-        listing.add(
-            || vec![revision.to_string(), time.as_deref().unwrap_or("-").to_owned(), what.to_owned(), shown(&key)],
-            || json!({ "revision": revision, "time": time, "change": what, "key": base64(&key) }),
-        );
+    let reader = Reader::open(context, ARCHIVE.name)?;
+    let listing = Listing::new(&context.printer)?;
+    let mut diff = Diff { selection, listing, stages: Stages::default() };
+    match reader {
+        Reader::Cluster(client) => diff.in_cluster(*client, &context.flags)?,
+        Reader::Stored(Stored::Archive(archive)) => diff.in_archive(&archive, targets)?,
+        Reader::Stored(Stored::Snapshot(store)) => diff.in_snapshot(&store.applier.view(), targets)?,
     }
-    listing.finish(&["revision", "time", "change", "key"])
+    diff.stages.clear();
+    diff.listing.finish(&["revision", "time", "change", "key"])
 }
 
-fn diff_in_cluster(client: Client, flags: &Flags, selection: &Selection) -> Result<(Vec<Change>, Last), Failure> {
-    let newest = states::revision(&client, selection)?;
-    let client = requests::quiet(client);
-    let from = revision(&client, flags, "from", newest)?.unwrap_or(newest);
-    let to = revision(&client, flags, "to", newest)?.unwrap_or(newest.max(from));
-    check_order(from, to)?;
-    let both = (&State::Cluster(&client, from), &State::Cluster(&client, to));
-    let changes = states::compare(selection, both, Values::Dropped, &mut Stages::default())?.changes;
-    let mut last: Last = changes.iter().map(|change| (change.key.clone(), (change.mod_revision, None))).collect();
-    if changes.iter().any(|change| change.mod_revision == 0) {
-        for (key, range_end) in selection.ranges() {
-            let (key, range_end, filters) = (key.to_vec(), range_end.to_vec(), vec![FilterType::Noput as i32]);
-            let request =
-                WatchCreateRequest { key, range_end, start_revision: from + 1, filters, ..Default::default() };
-            past::events(&client, request, to, &mut |Written { kv, .. }| {
-                last.entry(kv.key).and_modify(|(revision, _)| *revision = kv.mod_revision.max(*revision));
-                true
-            })?;
-        }
+impl Diff<'_> {
+    fn in_cluster(&mut self, client: Client, flags: &Flags) -> Result<(), Failure> {
+        let newest = states::revision(&client, self.selection)?;
+        let client = requests::quiet(client);
+        let from = revision(&client, flags, "from", newest)?.unwrap_or(newest);
+        let to = revision(&client, flags, "to", newest)?.unwrap_or(newest.max(from));
+        check_order(from, to)?;
+        let selection = self.selection;
+        let find = |deletions: &mut Deletions| {
+            for (key, range_end) in selection.ranges() {
+                let (key, range_end, filters) = (key.to_vec(), range_end.to_vec(), vec![FilterType::Noput as i32]);
+                let request =
+                    WatchCreateRequest { key, range_end, start_revision: from + 1, filters, ..Default::default() };
+                past::events(&client, request, to, &mut |change| {
+                    note(deletions, selection, &change);
+                    true
+                })?;
+            }
+            Ok(())
+        };
+        let (mut clocks, [then, now]) =
+            (Clocks::read(&client, false), [from, to].map(|it| State::Cluster(&client, it)));
+        self.print((&then, &now), find, &mut |revisions| clocks.times(revisions.iter().copied()))
     }
-    let times = Clocks::read(&client, false).times(last.values().map(|(revision, _)| *revision));
-    last.values_mut().for_each(|(revision, unix_ms)| *unix_ms = times.get(revision).copied());
-    Ok((changes, last))
+
+    fn in_archive(&mut self, archive: &Archived, (from, to): (Target, Target)) -> Result<(), Failure> {
+        let (start, end) = (archive.plan(archive.named, from)?, archive.plan(archive.named, to)?);
+        if let Some(stretch) = stretches(archive, &end).last().filter(|_| to == Target::Newest) {
+            let (revision, time) = (stretch.to.revision, time::show(stretch.to.unix_ms));
+            say_error(&format!("The archive ends with revision {revision}, at {time}."));
+        }
+        let revision = |store: &Replay| store.applier.view().rev();
+        let (old, mut times) = (archive.rebuild(&start, &mut self.stages)?, BTreeMap::new());
+        let mut found = Deletions::new();
+        let new = archive.walk(&end, revision(&old), None, &mut self.stages, &mut |change| {
+            note(&mut found, self.selection, &change);
+            let unix_ms = change.unix_ms.filter(|_| self.selection.has(&change.kv.key));
+            times.extend(unix_ms.map(|unix_ms| (change.kv.mod_revision, unix_ms)));
+        })?;
+        check_order(revision(&old), revision(&new))?;
+        let find = |deletions: &mut Deletions| {
+            *deletions = found;
+            Ok(())
+        };
+        let [then, now] = [&old, &new].map(|store| State::Store(store.applier.view(), revision(store)));
+        self.print((&then, &now), find, &mut |revisions| {
+            revisions.iter().filter_map(|it| Some((*it, *times.get(it)?))).collect()
+        })
+    }
+
+    fn in_snapshot(&mut self, view: &Arc<View>, (from, to): (Target, Target)) -> Result<(), Failure> {
+        let (from, to) = (revision_in(view, span::in_snapshot(from)?)?, revision_in(view, span::in_snapshot(to)?)?);
+        check_order(from, to)?;
+        let selection = self.selection;
+        let find = |deletions: &mut Deletions| {
+            let mut take = |change: Written| {
+                if change.kv.mod_revision <= to {
+                    note(deletions, selection, &change);
+                }
+            };
+            past::rows(view, &mut Revision { main: from + 1, sub: 0 }, &mut take).map_err(failed)
+        };
+        let [then, now] = [from, to].map(|revision| State::Store(view.clone(), revision));
+        self.print((&then, &now), find, &mut |_| BTreeMap::new())
+    }
+
+    /// `find` is called at the first deleted key.
+    fn print(
+        &mut self,
+        both: (&State<'_>, &State<'_>),
+        find: impl FnOnce(&mut Deletions) -> Result<(), Failure>,
+        times: Times<'_>,
+    ) -> Result<(), Failure> {
+        let (Diff { selection, listing, stages }, mut deletions, mut find) = (self, Deletions::new(), Some(find));
+        let mut print = |changes: Vec<Change>| {
+            if let Some(find) = find.take_if(|_| changes.iter().any(|change| change.mod_revision == 0)) {
+                find(&mut deletions)?;
+            }
+            let revisions = Vec::from_iter(changes.iter().map(|change| match change.mod_revision {
+                0 => deletions.get(&change.key[..]).copied().unwrap_or(0),
+                revision => revision,
+            }));
+            let times = times(&revisions);
+            for (Change { key, old, mod_revision, .. }, revision) in changes.into_iter().zip(revisions) {
+                let what = old.map_or("added", |_| if mod_revision == 0 { "deleted" } else { "changed" });
+                let time = times.get(&revision).copied().map(time::show);
+                listing.add(
+                    || {
+                        vec![
+                            revision.to_string(),
+                            time.as_deref().unwrap_or("-").to_owned(),
+                            what.to_owned(),
+                            shown(&key),
+                        ]
+                    },
+                    || json!({ "revision": revision, "time": time, "change": what, "key": base64(&key) }),
+                );
+            }
+            Ok(())
+        };
+        states::compare(selection, both, Values::Dropped, stages, &mut print).map(drop)
+    }
 }
 
-fn diff_in_archive(
-    archive: &Archived,
-    (from, to): (Target, Target),
-    selection: &Selection,
-) -> Result<(Vec<Change>, Last), Failure> {
-    let mut stages = Stages::default();
-    let (start, end) = (archive.plan(archive.named, from)?, archive.plan(archive.named, to)?);
-    if let Some(stretch) = stretches(archive, &end).last().filter(|_| to == Target::Newest) {
-        let (revision, time) = (stretch.to.revision, time::show(stretch.to.unix_ms));
-        say_error(&format!("The archive ends with revision {revision}, at {time}."));
+fn note(deletions: &mut Deletions, selection: &Selection, Written { kv, is_deletion, .. }: &Written) {
+    if *is_deletion && selection.has(&kv.key) {
+        deletions.insert(kv.key[..].into(), kv.mod_revision);
     }
-    let revision = |store: &Replay| store.applier.view().rev();
-    let (old, mut last) = (archive.rebuild(&start, &mut stages)?, Last::new());
-    let new = archive.walk(&end, revision(&old), None, &mut stages, &mut |Written { kv, unix_ms, .. }| {
-        if selection.has(&kv.key) {
-            last.insert(Bytes::copy_from_slice(&kv.key), (kv.mod_revision, unix_ms));
-        }
-    })?;
-    check_order(revision(&old), revision(&new))?;
-    let [then, now] = [&old, &new].map(|store| State::Store(store.applier.view(), revision(store)));
-    Ok((states::compare(selection, (&then, &now), Values::Dropped, &mut stages)?.changes, last))
-}
-
-fn diff_in_snapshot(
-    view: &Arc<View>,
-    (from, to): (Target, Target),
-    selection: &Selection,
-) -> Result<(Vec<Change>, Last), Failure> {
-    let (from, to) = (revision_in(view, span::in_snapshot(from)?)?, revision_in(view, span::in_snapshot(to)?)?);
-    check_order(from, to)?;
-    let [then, now] = [from, to].map(|revision| State::Store(view.clone(), revision));
-    let changes = states::compare(selection, (&then, &now), Values::Dropped, &mut Stages::default())?.changes;
-    let mut last = Last::new();
-    let mut note = |Written { kv, is_deletion, .. }| {
-        if is_deletion && kv.mod_revision <= to && selection.has(&kv.key) {
-            last.insert(Bytes::copy_from_slice(&kv.key), (kv.mod_revision, None));
-        }
-    };
-    past::rows(view, &mut Revision { main: from + 1, sub: 0 }, &mut note).map_err(failed)?;
-    changes.iter().filter(|change| change.mod_revision != 0).for_each(|change| _ = last.remove(&change.key));
-    Ok((changes, last))
 }

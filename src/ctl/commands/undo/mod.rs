@@ -176,7 +176,7 @@ impl Undo<'_> {
         let (olds, now) = (self.old.state(self.client).get(&guarded)?, State::Cluster(self.client, 0));
         stages.clear();
         kubernetes::check(&guarded, &olds, &now)?.iter().for_each(|warning| say_error(warning));
-        let Comparison { mut changes, selected, namespaces: seen, .. } = self.compare(&mut stages)?;
+        let (mut changes, Comparison { selected, namespaces: seen, .. }) = self.compare(&mut stages)?;
         // After an interrupted undo, the way back may name a namespace of which nothing has returned yet.
         if selected == 0 || !flags.bool(kubernetes::UNCHECKED.name) {
             namespaces.check_seen(&seen, revision)?;
@@ -234,7 +234,7 @@ impl Undo<'_> {
 
     /// Compares the old state with that of the plan. If a resumed plan's revision is gone, the newest state stands in:
     /// its revisions tell which keys have been written since.
-    fn compare(&self, stages: &mut Stages) -> Result<Comparison, Failure> {
+    fn compare(&self, stages: &mut Stages) -> Result<(Vec<Change>, Comparison), Failure> {
         let (client, old) = (self.client, &self.old);
         let planned = self.sources.planned(self.archive.as_ref(), self.planned_at, stages)?;
         stages.clear();
@@ -242,14 +242,19 @@ impl Undo<'_> {
             Some(planned) => planned.state(client),
             None => State::Cluster(client, states::revision(client, self.selection)?),
         };
-        let found = states::compare(self.selection, (&old.state(client), &new), Values::Kept, stages)?;
+        let mut changes: Vec<Change> = Vec::new();
+        let mut keep = |some| {
+            changes.extend(some);
+            Ok(())
+        };
+        let found = states::compare(self.selection, (&old.state(client), &new), Values::Kept, stages, &mut keep)?;
         stages.clear();
         if found.has_diverged {
             let text =
                 format!("the old state is of another history: this cluster never had it at revision {}", old.revision);
             self.sources.check_foreign(&text, old.must_be_own)?;
         }
-        let may_be_deleted_since = planned.is_none() && found.changes.iter().any(|change| change.mod_revision == 0);
+        let may_be_deleted_since = planned.is_none() && changes.iter().any(|change| change.mod_revision == 0);
         if may_be_deleted_since && !self.context.flags.bool(INCLUDE_DELETED.name) {
             return Err(failed(format!(
                 "revision {} is compacted, so keys that clients have deleted since the plan was made would return, \
@@ -257,7 +262,7 @@ impl Undo<'_> {
                 self.planned_at, INCLUDE_DELETED.name
             )));
         }
-        Ok(found)
+        Ok((changes, found))
     }
 
     fn print_commands(&self, outcome: &mut Outcome) {

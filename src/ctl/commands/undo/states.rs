@@ -1,7 +1,7 @@
 //! Reads the selected keys as they were at one moment, and compares two moments.
 //!
-//! Keys are listed without values. Values are read only for selected keys that may differ, and only those that `undo`
-//! must write stay in memory.
+//! Keys are listed without values. Values are read only for selected keys that may differ. Changes are passed on as they
+//! are found, with only those values that `undo` must write.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,6 +26,8 @@ const PAGE_KEYS: i64 = 500;
 /// Values are read in batches, which grow up to these limits.
 const BATCH_KEYS: usize = 64;
 const BATCH_BYTES: usize = 8 << 20;
+/// So many keys that may differ are collected before their values are read.
+const CANDIDATES: usize = 8_192;
 
 /// Where keys come from, and at which revision.
 pub(super) enum State<'a> {
@@ -52,8 +54,6 @@ pub(super) enum Values {
 
 #[derive(Default)]
 pub(super) struct Comparison {
-    /// In the order of their keys.
-    pub changes: Vec<Change>,
     pub selected: u64,
     /// The namespaces of Kubernetes that the selected keys are in.
     pub namespaces: BTreeSet<Vec<u8>>,
@@ -110,15 +110,52 @@ impl State<'_> {
     }
 }
 
+/// `take` gets the changes in parts, in the order of their keys.
 pub(super) fn compare(
     selection: &Selection,
     (old, new): (&State<'_>, &State<'_>),
     values: Values,
     stages: &mut Stages,
+    take: &mut dyn FnMut(Vec<Change>) -> Result<(), Failure>,
 ) -> Result<Comparison, Failure> {
-    let mut found = compare_keys(selection, old, new, stages)?;
-    let (total, mut batch_keys) = (found.changes.len(), 4);
-    let mut candidates = std::mem::take(&mut found.changes).into_iter();
+    let (is_one_history, then) = (matches!((old, new), (State::Cluster(..), State::Cluster(..))), old.revision());
+    let (mut found, mut count) = (Comparison { has_diverged: then > new.revision(), ..Comparison::default() }, 0);
+    let (both, mut candidates) = ((old, new), Vec::new());
+    for range in selection.ranges() {
+        let (mut olds, mut news) = (old.keys(range.clone()), new.keys(range));
+        while let Some((key, old, new)) = olds.next_with(&mut news)? {
+            count += 1;
+            stages.count("keys compared", count);
+            let [before, after] =
+                [&old, &new].map(|kv| kv.as_ref().map_or((0, 0), |kv| (kv.create_revision, kv.mod_revision)));
+            let contradicts = |before, after| (1..=then).contains(&after) && before != after;
+            found.has_diverged |= contradicts(before.0, after.0) || contradicts(before.1, after.1);
+            if !selection.has(&key) {
+                continue;
+            }
+            found.selected += 1;
+            found.namespaces.extend(selection.namespaces.of_key(&key).map(<[u8]>::to_vec));
+            if !is_one_history || before != after {
+                let (key, old) = (Bytes::copy_from_slice(&key), old.map(|_| KeyValue::default()));
+                candidates.push(Change { key, old, mod_revision: after.1, lease: 0 });
+            }
+            if candidates.len() == CANDIDATES {
+                take(compare_values(std::mem::take(&mut candidates), both, values, &mut found)?)?;
+            }
+        }
+    }
+    take(compare_values(candidates, both, values, &mut found)?)?;
+    Ok(found)
+}
+
+/// Leaves out the keys that have the same value and lease in both states.
+fn compare_values(
+    candidates: Vec<Change>,
+    (old, new): (&State<'_>, &State<'_>),
+    values: Values,
+    found: &mut Comparison,
+) -> Result<Vec<Change>, Failure> {
+    let (mut candidates, mut changes, mut batch_keys) = (candidates.into_iter(), Vec::new(), 4);
     let is_in_both = |change: &Change| change.old.is_some() && change.mod_revision != 0;
     let needs_old = |change: &Change| is_in_both(change) || (change.old.is_some() && values == Values::Kept);
     // A list of keys has no leases.
@@ -145,43 +182,10 @@ pub(super) fn compare(
                 let value = if values == Values::Kept { Bytes::copy_from_slice(&then.value) } else { Bytes::new() };
                 change.old = Some(KeyValue { key: change.key.clone(), value, ..then });
             }
-            found.changes.push(change);
-        }
-        stages.share("comparing values", (total - candidates.len()) as u64, total as u64);
-    }
-    Ok(found)
-}
-
-/// Finds the keys that may differ.
-fn compare_keys(
-    selection: &Selection,
-    old: &State<'_>,
-    new: &State<'_>,
-    stages: &mut Stages,
-) -> Result<Comparison, Failure> {
-    let (is_one_history, then) = (matches!((old, new), (State::Cluster(..), State::Cluster(..))), old.revision());
-    let (mut found, mut count) = (Comparison { has_diverged: then > new.revision(), ..Comparison::default() }, 0);
-    for range in selection.ranges() {
-        let (mut olds, mut news) = (old.keys(range.clone()), new.keys(range));
-        while let Some((key, old, new)) = olds.next_with(&mut news)? {
-            count += 1;
-            stages.count("keys compared", count);
-            let [before, after] =
-                [&old, &new].map(|kv| kv.as_ref().map_or((0, 0), |kv| (kv.create_revision, kv.mod_revision)));
-            let contradicts = |before, after| (1..=then).contains(&after) && before != after;
-            found.has_diverged |= contradicts(before.0, after.0) || contradicts(before.1, after.1);
-            if !selection.has(&key) {
-                continue;
-            }
-            found.selected += 1;
-            found.namespaces.extend(selection.namespaces.of_key(&key).map(<[u8]>::to_vec));
-            if !is_one_history || before != after {
-                let (key, old) = (Bytes::copy_from_slice(&key), old.map(|_| KeyValue::default()));
-                found.changes.push(Change { key, old, mod_revision: after.1, lease: 0 });
-            }
+            changes.push(change);
         }
     }
-    Ok(found)
+    Ok(changes)
 }
 
 pub(super) fn is_same(one: Option<&KeyValue>, other: Option<&KeyValue>) -> bool {

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use lockstep::proto::etcdserverpb::request_op::Request;
+use lockstep::proto::etcdserverpb::{RequestOp, TxnRequest};
 use serde_json::json;
 
 use super::sources::{archiving, wait_archived};
@@ -9,6 +11,8 @@ use super::{rows, run_all};
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
 use crate::util::oracle::Etcd;
+use crate::util::request::put;
+use crate::util::wait::eventually;
 
 const WRITES: [&str; 6] =
     ["put /a/tax 19", "put /b x", "put /a/tax 0", "put /a/new \u{1b}[2J", "del /a/new", "put /a/tax 19"];
@@ -57,7 +61,7 @@ fn an_archive_tells_who_has_written() {
     }
     let expected = ["4, ann, put, /a/tax, 0", "5, root, delete, /a/tax, "];
     let history = || rows(&ctl.ok("history --prefix /a/ --from 3 --source archive"), true);
-    crate::util::wait::eventually("the archive has both writes", || history() == expected);
+    eventually("the archive has both writes", || history() == expected);
     cluster.members[0].kill();
     assert_eq!(ctl.ok("get /a/tax --rev 4 --source archive"), "/a/tax\n0\n");
     assert_eq!(ctl.json("du --source archive")[0]["keys"], 1);
@@ -111,11 +115,29 @@ fn a_list_goes_on_after_a_restore_and_may_reach_beyond_the_archive() {
         let listed = ctl.ok(&format!("history --prefix / --source archive {flags}"));
         Vec::from_iter(listed.lines().filter_map(|line| line.rsplit(", ").next())).join(" ")
     };
-    crate::util::wait::eventually("all writes are listed", || values("--from 1") == "kept abandoned new");
+    eventually("all writes are listed", || values("--from 1") == "kept abandoned new");
     assert_eq!(values(&format!("--from 1h␣ago --to {}", crate::recovery::archive::now())), "kept abandoned new");
     assert_eq!(
         [values("--from 2 --to 3"), values("--timeline 1"), values("")],
         ["abandoned", "kept abandoned", "kept new"]
     );
     ctl.fails("history /k --source archive --from 2h␣ago --to 1h␣ago", "has nothing between");
+}
+
+#[test]
+fn long_lists_of_a_snapshot_equal_those_of_the_cluster() {
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync", "--max-txn-ops=9000"]);
+    let ctl = Ctl::of(&cluster);
+    // Whole pages, and more than one part of a comparison.
+    let puts =
+        (0..9_000).map(|number| RequestOp { request: Some(Request::RequestPut(put(format!("/k{number}"), "v"))) });
+    cluster.client(0).txn(TxnRequest { success: puts.collect(), ..Default::default() }).expect("a txn");
+    run_all(&ctl, &["put /k7 later", "del /k8", "put /z last", "snapshot save old.db"]);
+    for list in ["--prefix /", "--prefix / --rev 2", "--prefix /k --min-mod-rev 3", "--prefix /none", "--from-key /k8"]
+    {
+        let [live, stored] = ["", "--source old.db"].map(|source| ctl.json(&format!("get {list} {source}")));
+        assert_eq!((&live["kvs"], &live["count"]), (&stored["kvs"], &stored["count"]), "{list}");
+    }
+    let live = rows(&ctl.ok("diff --prefix / --from 1"), true);
+    assert_eq!((live.len(), live), (9_000, rows(&ctl.ok("diff --prefix / --from 1 --source old.db"), false)));
 }
