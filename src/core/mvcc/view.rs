@@ -155,8 +155,8 @@ impl View {
     }
 
     /// Calls `f` with the keys below a prefix and their sizes, in order and in the newest state of the store. If two
-    /// keys `are_alike`, `f` may get the first one for both, and for all between them.
-    /// The second size is that of the history.
+    /// keys `are_alike`, `f` may get the first one for both, and for all between them. The second size is that of the
+    /// history.
     pub(crate) fn for_each_size(
         &self,
         prefix: &[u8],

@@ -21,12 +21,11 @@ use lockstep_proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 use tonic::server::NamedService;
 use tonic::{Request, Status, Streaming};
 
-use super::damage;
-use super::status;
 use super::stream_codec::{RequestDecoder, buffers};
 use super::watch_body::{WatchBody, broken_off};
 use super::watch_load::{self, TenantWatches};
 use super::watch_rights::Rights;
+use super::{damage, status};
 use crate::auth::caller::Caller;
 use crate::auth::users::Proof;
 use crate::connection::limits::Account;

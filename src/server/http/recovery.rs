@@ -18,9 +18,9 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use lockstep_core::member::boot;
+use lockstep_core::member::life_cycle::recovery::Page;
 use lockstep_core::member::repair::with_doctor;
-use lockstep_core::member::skip;
+use lockstep_core::member::{boot, skip};
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::wal;
 use lockstep_host::text::time;
@@ -38,7 +38,6 @@ use crate::node::upkeep::Settings;
 use crate::node::{Clearance, Node};
 use crate::peer::Transport;
 use crate::pool::blocking::run_blocking;
-use lockstep_core::member::life_cycle::recovery::Page;
 
 pub(crate) const PATH: &str = "/lockstep/recovery";
 /// For a step that needs a quorum. `lockstepctl` waits 3 s for the page.

@@ -13,8 +13,7 @@ use tracing::{error, info, warn};
 
 use crate::node::Node;
 use crate::node::threads::Fatal;
-use crate::node::upkeep::free_bytes_of;
-use crate::node::upkeep::{Seen, Settings};
+use crate::node::upkeep::{Seen, Settings, free_bytes_of};
 use crate::peer::Transport;
 use crate::pool::beat;
 use crate::pool::blocking::run_blocking;

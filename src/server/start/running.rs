@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_core::ETCD_VERSION;
-use lockstep_core::member::apply::Input as ApplyInput;
-use lockstep_core::member::apply::Portions;
+use lockstep_core::member::apply::{Input as ApplyInput, Portions};
 use lockstep_core::member::driver::{self, Machines};
 use lockstep_core::member::fair;
 use lockstep_core::member::leaderless::STREAM_ELECTIONS;
@@ -31,7 +30,6 @@ use super::boot::{Started, hex, random_seed};
 use super::exit::Exit;
 use super::owner::Owner;
 use super::repair;
-use crate::api;
 use crate::auth::denied::Denials;
 use crate::auth::tokens::Tokens;
 use crate::auth::users::Users;
@@ -58,10 +56,10 @@ use crate::node::threads::{self, Inbox, Mailbox, MemberThreads, Pace, RealClock}
 use crate::node::upkeep::{Settings, Upkeep};
 use crate::node::views::Views;
 use crate::node::{self, Node, releases, space, watching};
-use crate::peer;
 use crate::peer::repair::Helper;
 use crate::pool::workers::Workers;
 use crate::telemetry::Telemetry;
+use crate::{api, peer};
 
 /// Time limit for stopping the member's threads at shutdown.
 const STOP_LIMIT: Duration = Duration::from_millis(1_800);

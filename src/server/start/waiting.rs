@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use axum::{Json, Router};
+use lockstep_core::member::life_cycle::recovery::{Facts, Page};
 use lockstep_core::member::remains::Remains;
 use lockstep_core::member::repair::boot_repair::Waiting;
 use lockstep_core::member::repair::files::Files;
@@ -20,12 +21,10 @@ use tokio::time::{sleep, timeout};
 use tracing::info;
 
 use super::advice::Advice;
-use crate::http::recovery;
-use crate::http::{self, health};
+use crate::http::{self, health, recovery};
 use crate::node::upkeep::{Settings, free_bytes_of};
 use crate::pool::blocking::run_blocking;
 use crate::telemetry::metrics::Metrics;
-use lockstep_core::member::life_cycle::recovery::{Facts, Page};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// For each of two reads of the disk. `lockstepctl` waits 3 s for the page.

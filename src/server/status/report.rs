@@ -8,10 +8,9 @@ use lockstep_host::report::{
     AlarmReport, ArchiveReport, BackupReport, LatencyReport, Listed, Report, Severity, SlowReport,
 };
 
-use super::Status;
-use super::callers;
 use super::latencies::{self, Point, Quantiles};
 use super::problems::problems;
+use super::{Status, callers};
 use crate::http::facts::{facts, lag_entries};
 use crate::jobs::archive::{Archiving, Health};
 use crate::node::Clearance;

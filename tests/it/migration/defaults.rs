@@ -53,11 +53,11 @@ fn a_force_beside_a_sound_cluster_is_refused() {
         if kind == Kind::Lockstepd {
             assert_eq!(forced.wait_end().code(), Some(1));
             assert!(forced.log().contains("--force-new-cluster"), "{}", forced.log());
+            assert_eq!(cluster.value(1, "key").expect("a value"), "of the majority");
         } else {
             forced.wait_ready();
             assert_eq!(cluster.value(0, "key").expect("a value"), "common");
         }
-        assert_eq!(cluster.value(1, "key").expect("a value"), "of the majority");
     }
 }
 

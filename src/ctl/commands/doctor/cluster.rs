@@ -4,8 +4,7 @@
 use std::collections::BTreeSet;
 
 use lockstep_host::golang::human_bytes;
-use lockstep_host::report::Facts;
-use lockstep_host::report::{self, Code};
+use lockstep_host::report::{self, AlarmReport, Code, Facts, Listed, Report};
 
 use super::directory::free_space;
 use super::facts::{Member, label, utc};
@@ -13,7 +12,6 @@ use super::finding::Severity::{Critical, Info, Warning};
 use super::finding::{Finding, Findings, RECENT_REPAIR_S, Shell, Step, quoted};
 use super::safety;
 use super::view::View;
-use lockstep_host::report::{AlarmReport, Listed, Report};
 
 const HIGH_QUOTA_PERCENT: u64 = 80;
 const HIGH_LAG_ENTRIES: u64 = 5_000;

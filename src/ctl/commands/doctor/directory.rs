@@ -4,9 +4,12 @@
 use std::path::{Path, PathBuf};
 
 use lockstep_core::member::boot::STORE_PATH;
+use lockstep_core::member::life_cycle::recovery::{Facts, Page, Settings};
 use lockstep_core::member::repair::Obstacle;
+use lockstep_core::member::repair::boot_repair::Waiting;
 use lockstep_core::member::repair::files::LEFT_OUT_PATH;
 use lockstep_host::golang::human_bytes;
+use lockstep_host::report::{Listed, Report};
 
 use super::facts::Member;
 use super::finding::Severity::{Critical, Info, Warning};
@@ -16,9 +19,6 @@ use super::steps::Dirs;
 use super::view::View;
 use super::{plan, safety};
 use crate::offline::salvage::ASIDE_DIR;
-use lockstep_core::member::life_cycle::recovery::{Facts, Page, Settings};
-use lockstep_core::member::repair::boot_repair::Waiting;
-use lockstep_host::report::{Listed, Report};
 
 /// The size of a segment of the log. A member prepares the next one while it fills one.
 const SEGMENT_BYTES: u64 = 64 << 20;

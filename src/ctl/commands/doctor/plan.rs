@@ -8,12 +8,12 @@ use lockstep_core::member::life_cycle::{Candidate, best_copy};
 use lockstep_core::member::membership;
 use lockstep_core::member::repair::Obstacle;
 use lockstep_core::member::repair::rejoin::{Blocker, is_to_be_promoted};
+use lockstep_host::report::Listed;
 
 use super::facts::Member;
 use super::finding::{Kind, Loss, Next, Shell, Step, When};
 use super::steps::Steps;
 use super::view::View;
-use lockstep_host::report::Listed;
 
 const WAIT: &str = "Wait, and do not restart it. Its log shows the progress";
 const COMPACTED: &str = "Earlier revisions of the keys, so watchers must read again.";

@@ -1,14 +1,14 @@
 //! Judges whether a cluster has one history, equal data, and the voters that its size promises. The cures of these
 //! findings depend on each other, so [`plan`](super::plan) chooses one for all of them.
 
-use crate::survey::Silence;
 use lockstep_core::member::repair::Obstacle;
+use lockstep_host::report::Listed;
 
 use super::facts::Member;
 use super::finding::Severity::{Critical, Info, Warning};
 use super::finding::{Findings, Kind, RENEW, Shell, Step, quoted};
 use super::view::{Side, View};
-use lockstep_host::report::Listed;
+use crate::survey::Silence;
 
 pub(super) fn judge(view: &View, shell: &Shell, found: &mut Findings) {
     for Member { endpoint, status, .. } in &view.unrelated {

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use lockstep_core::member::boot::{SNAP_DIR, STORE_PATH, WAL_DIR};
 use lockstep_core::member::repair::Obstacle;
 use lockstep_host::golang::human_bytes;
+use lockstep_host::report::Listed;
 
 use super::directory::wanted_bytes;
 use super::facts::{Member, utc};
 use super::finding::{Kind, Loss, Next, Shell, Step, When, quoted};
 use super::view::View;
 use crate::offline::directory::MEMBER;
-use lockstep_host::report::Listed;
 
 pub(super) const ASIDE: &str = "aside";
 /// A server refuses changes of the membership until it has been connected to its peers for so long.

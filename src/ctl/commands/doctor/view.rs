@@ -1,9 +1,9 @@
 //! Sorts the members by history, chooses the history that is kept, and counts its voters.
 
 use lockstep_core::member::repair::Obstacle;
+use lockstep_host::report::Listed;
 
 use super::facts::{Cluster, Member, distinct};
-use lockstep_host::report::Listed;
 
 /// The members of one history; never empty.
 pub(super) struct Side<'a>(pub Vec<&'a Member>);

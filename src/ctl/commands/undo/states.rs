@@ -1,7 +1,7 @@
 //! Reads the selected keys as they were at one moment, and compares two moments.
 //!
-//! Keys are listed without values. Values are read only for selected keys that may differ. Changes are passed on as they
-//! are found, with only those values that `undo` must write.
+//! Keys are listed without values. Values are read only for selected keys that may differ. Changes are passed on as
+//! they are found, with only those values that `undo` must write.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -7,8 +7,9 @@ use super::Said;
 
 /// Every flag must occur in the sessions both in a command that succeeds and in a command that is refused.
 pub(super) fn was_there(transcripts: &[(String, Said)]) {
-    use ctl::commands::{compaction, del, elect, endpoint, get, lease, lock, make_mirror, member, put, role, txn};
-    use ctl::commands::{user, watch};
+    use ctl::commands::{
+        compaction, del, elect, endpoint, get, lease, lock, make_mirror, member, put, role, txn, user, watch,
+    };
     let commands: &[(&str, &[Flag])] = &[
         ("", ctl::GLOBAL),
         // etcdctl has no `--source`, and none of the flags after it.

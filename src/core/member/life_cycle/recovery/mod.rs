@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! page    what is found at a member's URL
+//! facts   the part of it that the status page has, too
 //! survey  which members survive, and whether the quorum is lost
 //! ```
 
