@@ -96,6 +96,8 @@ pub(super) fn audit(site: &Site, Backup(backup): &Backup) -> Result<(), Failure>
                     Err(("a salvage opens a cluster", format!("{report:?}")))
                 }
                 Err(Error::Unusable(_)) if has_users && !report.is_complete() => Ok(()),
+                // Nothing shows that the backup belongs to this directory.
+                Err(Error::Unusable(_)) if read(&files, &mut report).is_ok_and(|it| it.names_no_member()) => Ok(()),
                 Ok(keys) => compare(&truth, &keys, &report).inspect(|()| judged = true),
                 Err(Error::NothingLeft) => Ok(()),
                 Err(error) => Err(("a salvage fails", error.to_string())),

@@ -1,6 +1,7 @@
 //! The part of the checker that judges each answer to a client.
 
 use bytes::Bytes;
+use lockstep_core::member::membership::Membership;
 use lockstep_core::member::watch::What;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{Error, Read, Revision};
@@ -78,8 +79,14 @@ impl Ledger {
         Write { number: self.sent, after: self.acknowledged }
     }
 
-    /// `shown` and `revision` are what the member's store has now.
-    pub(super) fn acknowledges(&mut self, truth: &mut Truth, write: Write, shown: &Writes, revision: i64) {
+    /// `shown` and `revision` are what the member's store has now, and `members` is its list.
+    pub(super) fn acknowledges(
+        &mut self,
+        truth: &mut Truth,
+        write: Write,
+        (shown, revision): (&Writes, i64),
+        members: &Membership,
+    ) {
         sometimes!("judged: fleet acknowledges a write");
         self.demand_writes(truth, write.after, shown, LOST);
         self.promised.insert(write.number);
@@ -88,7 +95,9 @@ impl Ledger {
         let lineage = self.lineage(&truth.past).expect("it has committed a request");
         lineage.acknowledged.insert(write.number, before);
         lineage.ids.insert(truth.member_id, true);
-        let (floor, has_previous) = (lineage.floor, lineage.members.1.iter().any(|member| home(member) == previous));
+        // A history that only rolled-back disks have served has no list yet.
+        let has_previous = lineage.members.1.iter().chain(members.members()).any(|member| home(member) == previous);
+        let floor = lineage.floor;
         sometimes!(floor > 0, "judged: fleet's revision after a recovery");
         if revision <= floor {
             let story = format!("writes at {revision}, but clients saw {floor} before its history began");

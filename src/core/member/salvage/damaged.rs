@@ -56,6 +56,10 @@ impl Damaged {
         let history = history_of(files, &surveys)?;
         Ok(Damaged { log, surveys, members, ids, history })
     }
+
+    pub fn names_no_member(&self) -> bool {
+        self.ids.is_empty() && self.log.metadata.is_none()
+    }
 }
 
 /// The history that the note beside the log and the store name.

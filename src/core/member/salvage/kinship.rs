@@ -34,6 +34,12 @@ pub(super) fn place(copy: State, damaged: &Damaged, work: &mut Work<'_>) -> Resu
     // An archive's timeline was chosen by the log's cluster ID. All upgraded clusters inherit the same seal.
     let is_of_cluster =
         name == "archive" && damaged.log.metadata.is_some() || is_same && own.seal != History::INHERITED.seal;
+    if !is_of_cluster && damaged.names_no_member() {
+        return Err(Error::Unusable(format!(
+            "neither the store nor the log names a member any more, so the {name} may be of another cluster: restore \
+             the {name} alone"
+        )));
+    }
     if !is_of_cluster && !ids.any(|id| members.member(id).is_some() || members.is_removed(id)) {
         return Err(Error::Unusable(format!(
             "the {name} is of another cluster: the damaged directory knows none of its members"
