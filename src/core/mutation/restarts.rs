@@ -67,10 +67,10 @@ rows! {
 
     /// A starting member reads a consistent index that is one too low, and applies the last entry a second time.
     AppliedAgainAfterRestart "applied-again-after-restart" {
-        about: "the entry at the consistent index is applied again after a restart",
+        about: "the entry at the consistent index is applied again after a restart or a snapshot",
         source: "an off-by-one in the consistent index",
         checkers: DIVERGED,
-        trigger: BOOTS,
+        trigger: &[],
         knobs: [("log_catch_up_entries", 5_000)],
     }
 

@@ -113,8 +113,9 @@ impl Calls {
                 let none = Room::default();
                 let room = rooms.get(call.ask.room()).unwrap_or(&none);
                 let judged = call.hear(input, room).and_then(|()| call.act(input, effects, *is_done, room));
-                self.circumstance =
-                    (call.has_unknown_peer && !call.is_canceled).then_some(Circumstance::UnknownRelease);
+                let spares_oldest = matches!(input, Input::Txn(txn) if txn.succeeded && txn.responses.is_empty());
+                let is_wary = call.has_unknown_peer && (!call.is_canceled || spares_oldest);
+                self.circumstance = is_wary.then_some(Circumstance::UnknownRelease);
                 if let Err(place) = judged.and_then(|()| self.note_fate(&call, input, effects)) {
                     return object_naming(place, format!("{call:?} hears {input:?}, and does {effects:?}"), &[*number]);
                 }

@@ -34,6 +34,7 @@ impl Fleet {
 
     fn operate_on(&mut self, at: u64, act: &Act) -> Result<(), String> {
         let (now, wal_dir) = (self.now, self.hosts[&at].volume.wal_dir());
+        let now_ms = self.now.0;
         let host = self.host(at);
         match act.verb {
             Verb::Stop => {
@@ -58,7 +59,7 @@ impl Fleet {
                 volume.truth.is_rolled_back |= self.ledger.continues(&self.hosts[&at].volume.truth, &volume.truth);
                 *self.idle_volume(at) = volume;
             }
-            Verb::Image => host.image = Some(host.volume.copy()),
+            Verb::Image => host.image = Some(Volume { imaged_ms: now_ms, ..host.volume.copy() }),
             Verb::RollBack => {
                 let mut volume = host.image.as_ref().ok_or("there is no image")?.copy();
                 volume.disk.crash(Loss::Everything, &mut |_| 0);

@@ -66,6 +66,8 @@ pub(super) struct Volume {
     pub capacity_bytes: Option<u64>,
     /// Whether its member runs with `--wal-dir`.
     pub has_wal_dir: bool,
+    /// When the image was made that it comes from.
+    pub imaged_ms: u64,
     pub truth: Truth,
 }
 

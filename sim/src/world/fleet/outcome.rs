@@ -237,10 +237,13 @@ impl Fleet {
             let is_own = (&truth.past, truth.member_id) == (past, member.id);
             truth.is_rolled_back && is_own && is_sound && knows_all && truth.peers.len() + 1 == members.len()
         };
-        // A known old copy waits as long as a learner has what it lacks.
+        // A known old copy waits as long as a learner, or a later image, has what it lacks.
         let is_known = members.iter().any(|member| self.hosts[&home(member)].volume.truth.is_shown_old);
         let counted = || members.iter().filter(|member| is_known || !member.is_learner);
-        (counted().all(is_reverted) && !self.is_left_out(past)).then(|| counted().map(home).collect())
+        let imaged_ms = |at: u64| self.hosts[&at].volume.imaged_ms;
+        let has_nothing_better = !is_known || counted().all(|member| imaged_ms(home(member)) == imaged_ms(at));
+        (counted().all(is_reverted) && has_nothing_better && !self.is_left_out(past))
+            .then(|| counted().map(home).collect())
     }
 
     /// These rules hold in spite of an amnesia.
