@@ -40,6 +40,8 @@ pub struct Log {
     pub snapshot: (u64, u64),
     /// Whether it has the epoch of a boot.
     pub(crate) has_booted: bool,
+    /// That of its last hard state.
+    pub(crate) term: u64,
     segments: BTreeMap<u64, (Sectors, String)>,
     /// In ascending order, with gaps.
     places: Vec<Place>,
@@ -153,6 +155,7 @@ impl Log {
         self.places.retain(|place| place.index > header.state.snapshot.index && place.index < header.first_index);
         self.snapshot = (header.state.snapshot.index, header.state.snapshot.term);
         self.has_booted |= header.state.epoch > 0;
+        self.term = header.state.term;
         (self.last_index, self.commit, self.is_cut) =
             (header.first_index.saturating_sub(1), header.state.commit, false);
         Ok(())
@@ -185,7 +188,7 @@ impl Log {
                 }
                 _ => self.damage(),
             },
-            Kind::HardState => self.commit = words::<3>(payload).map_or(self.commit, |[_, _, commit]| commit),
+            Kind::HardState => [self.term, _, self.commit] = words(payload).unwrap_or([self.term, 0, self.commit]),
             Kind::Snapshot => {
                 self.places.clear();
                 self.snapshot = words::<2>(payload).unwrap_or_default().into();

@@ -279,11 +279,14 @@ async fn initial_seat(repairs: &Repairs<'_>, config: &Config) -> Result<(Seat, V
         peer_urls: m.peer_urls,
         ..Default::default()
     }));
+    let others = Vec::from_iter(members.iter().filter(|member| member.id != local.member_id).cloned());
+    if let Some(seat) = Seat::resumed(&repairs.files, local, &members) {
+        return Ok((seat, others));
+    }
     // Asks the peers that already run whether they know this member as started. Perhaps none of them runs yet. So
     // the guard asks again later, and holds raft messages back until then.
     let foreign = ForeignCluster::Tolerate { token: &config.initial_cluster_token };
     let dialer = peer::with_default_limit(repairs.dialer);
-    let others = Vec::from_iter(members.iter().filter(|member| member.id != local.member_id).cloned());
     // New members that asked without answering would wait for each other.
     let asking = async {
         let (asked, heard) =

@@ -4,6 +4,7 @@ use crate::member::boot;
 use crate::member::membership::Member;
 use crate::member::membership::guard::{Local, took_part};
 use crate::member::raft::Status;
+use crate::member::repair::files::Files;
 use crate::member::repair::rejoin::{Heard, awaits_quorum};
 
 #[derive(Clone, Debug)]
@@ -23,6 +24,15 @@ impl Seat {
         let joins = heard.iter().any(|heard| awaits_quorum(local.cluster_id, heard));
         let remotes = members.iter().filter(|member| joins && member.id != local.member_id).cloned().collect();
         Seat { local, initial_members: members, remotes, joins }
+    }
+
+    /// That of an initial member which has joined restored peers, and has ended before its first entry. Its peers may
+    /// know it as started, and a bootstrap would overwrite its vote. Ask this before [`Seat::initial`].
+    pub fn resumed(files: &Files, local: Local, members: &[Member]) -> Option<Seat> {
+        let log = files.log().filter(|log| log.last_index == 0 && log.term > 1)?;
+        let is_own =
+            log.metadata.is_some_and(|it| (it.member_id, it.cluster_id) == (local.member_id, local.cluster_id));
+        is_own.then(|| Seat::listed(local, members.to_vec()))
     }
 
     /// That of a member which a running cluster lists.
