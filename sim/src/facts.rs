@@ -9,6 +9,7 @@ use std::sync::Arc;
 use lockstep_core::member::archive::format::Header;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::quota;
+use lockstep_core::member::jobs::routine::{Facts, Note};
 use lockstep_core::member::membership::{Membership, reconfigure};
 use lockstep_core::member::raft::Status;
 use lockstep_core::member::{apply, lease, queue, watch};
@@ -260,4 +261,17 @@ pub struct ChangeCheck<'a> {
     /// For the promotion of a learner: its last index, and that of the leader.
     pub progress: Option<(u64, u64)>,
     pub verdict: Result<(), EtcdError>,
+}
+
+impl<'a> Fact<'a> {
+    /// What a periodic job has decided about space or history. `result` is the answer to its last request.
+    pub fn of_job(note: &'a Note, facts: &'a Facts, result: Result<(), EtcdError>) -> Option<Fact<'a>> {
+        let Facts { now, leads, usage, .. } = *facts;
+        match note {
+            Note::QuotaChecked(_, effects) => Some(Fact::HealerRuns { usage, leads, alarms: &facts.alarms, effects }),
+            Note::HistoryChecked(chosen) => Some(Fact::CompactorRuns { now, usage, leads, chosen: *chosen }),
+            Note::Compacted(..) => Some(Fact::CompactorHears { now, result }),
+            _ => None,
+        }
+    }
 }

@@ -58,7 +58,16 @@ pub struct ScriptedCluster {
     saved: BTreeMap<String, MemDisk>,
     /// The configuration of the members.
     setup: Setup,
+    onlooker: Option<Box<dyn Onlooker>>,
     out: String,
+}
+
+/// Sees what the members of a script do.
+pub trait Onlooker {
+    fn see_boot(&mut self, member: &SimMember);
+    /// Its consensus has done a step, whose events follow.
+    fn see_step(&mut self, member: &SimMember);
+    fn see_event(&mut self, member: u64, event: &Event);
 }
 
 struct Slot {
@@ -111,6 +120,10 @@ quiet COMMAND                  without output";
 
     pub fn new() -> ScriptedCluster {
         ScriptedCluster::default()
+    }
+
+    pub fn before(onlooker: impl Onlooker + 'static) -> ScriptedCluster {
+        ScriptedCluster { onlooker: Some(Box::new(onlooker)), ..ScriptedCluster::default() }
     }
 
     /// Executes one command. Returns what happened, or why the command is invalid.
@@ -334,7 +347,7 @@ quiet COMMAND                  without output";
                 _ => return Err(format!("there is no option {name}")),
             }
         }
-        *self = ScriptedCluster { setup: setup.clone(), ..ScriptedCluster::new() };
+        *self = ScriptedCluster { setup: setup.clone(), onlooker: self.onlooker.take(), ..ScriptedCluster::new() };
         for id in 1..=members {
             self.start(id, setup.clone())?;
         }
@@ -444,6 +457,7 @@ quiet COMMAND                  without output";
         let slot = self.members.get_mut(&id).expect("checked");
         let now = slot.now();
         let events = slot.member.step(now);
+        self.onlooker.iter_mut().for_each(|it| it.see_step(&slot.member));
         self.happened(id, events);
     }
 
@@ -455,6 +469,7 @@ quiet COMMAND                  without output";
 
     fn happened(&mut self, id: u64, events: Vec<Event>) {
         for event in events {
+            self.onlooker.iter_mut().for_each(|it| it.see_event(id, &event));
             let said = match event {
                 Event::Send(message) => {
                     let link = (message.from(), message.to());
@@ -572,6 +587,7 @@ quiet COMMAND                  without output";
     fn restart(&mut self, id: u64) -> Result<()> {
         match self.down(id)?.member.boot() {
             Ok(events) => {
+                self.onlooker.iter_mut().for_each(|it| it.see_boot(&self.members[&id].member));
                 self.happened(id, events);
                 self.step(id);
             }

@@ -85,6 +85,8 @@ use lockstep_proto::etcdserverpb::{AlarmMember, InternalRaftRequest};
 use lockstep_proto::mvccpb::{Event, KeyValue};
 use lockstep_proto::raftpb::{Entry, EntryType, HardState, Message};
 
+#[doc(hidden)]
+pub use self::jury::Jury;
 pub use self::model::Served;
 use crate::facts::Fact;
 use crate::health::Health;
@@ -120,6 +122,7 @@ mod healing;
 mod housekeeping;
 #[doc(hidden)]
 pub mod invariant_sum;
+mod jury;
 pub(crate) mod leader_completeness;
 mod lease_times;
 #[doc(hidden)]

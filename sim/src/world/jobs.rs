@@ -9,7 +9,7 @@ use lockstep_core::member::jobs::corruption::{self, Answers, Hashed};
 use lockstep_core::member::jobs::data_check::{self, DataCheckJob, Finding};
 use lockstep_core::member::jobs::defrag::{DefragJob, File, Turn};
 use lockstep_core::member::jobs::routine::{
-    Action, CompactionCheckJob, CompactorJob, Facts, Note, Outcome, PeriodicCheckJob, QuotaJob, Routine,
+    Action, CompactionCheckJob, CompactorJob, Note, Outcome, PeriodicCheckJob, QuotaJob, Routine,
 };
 use lockstep_core::member::membership::replica;
 use lockstep_core::mvcc::View;
@@ -149,10 +149,7 @@ impl Jobs {
         if let Outcome::Led(term) = &mut outcome {
             *term = site.machines[&id].member.status().filter(|it| it.leader != 0).map_or(0, |status| status.term);
         }
-        let Some(facts @ Facts { now, leads, usage, .. }) = site.machines[&id].member.job_facts(site.clock_of(id))
-        else {
-            return;
-        };
+        let Some(facts) = site.machines[&id].member.job_facts(site.clock_of(id)) else { return };
         let result = if let Outcome::Answered(result) = outcome { result } else { Ok(()) };
         let mut notes = Vec::new();
         let action = routine.step(&facts, outcome, &mut notes);
@@ -161,16 +158,15 @@ impl Jobs {
             if let Action::Propose(_) = action {
                 site.say(&format!("{id:x} job: {note:?}"));
             }
-            let fact = match *note {
-                Note::QuotaChecked(_, ref effects) => Fact::HealerRuns { usage, leads, alarms: &facts.alarms, effects },
-                Note::HistoryChecked(chosen) => Fact::CompactorRuns { now, usage, leads, chosen },
-                Note::Compacted(..) => Fact::CompactorHears { now, result },
+            if let Some(fact) = Fact::of_job(note, &facts, result) {
+                site.tell(id, fact);
+            }
+            match *note {
                 Note::Defragments(_, turn) if facts.membership.members().count() > 1 && is_early(site) => {
                     self.judge_turn(site, id, turn, result);
-                    continue;
                 }
-                Note::DataChecked(Finding::Confirmed { ref differing }) if differing.is_empty() => continue,
-                Note::DataChecked(Finding::Undecided { .. }) => continue,
+                Note::DataChecked(Finding::Confirmed { ref differing }) if differing.is_empty() => {}
+                Note::DataChecked(Finding::Undecided { .. }) => {}
                 Note::DataChecked(ref finding) => {
                     let story = format!("member {id} finds {finding:?}");
                     return site.note(Err(Failure { checker: "hash-kv", place: "members find other data", story }));
@@ -179,9 +175,8 @@ impl Jobs {
                     let story = format!("member {id} has the voters' data, but gives up its store");
                     return site.note(Err(Failure { checker: "process", place: "a member stops", story }));
                 }
-                _ => continue,
-            };
-            site.tell(id, fact);
+                _ => {}
+            }
         }
         self.carry_out(site, id, routine, action);
     }

@@ -1,15 +1,18 @@
-//! What consensus adds to Raft, on scripted clusters.
+//! What consensus adds to Raft, on scripted clusters. The swarm's checkers judge Raft itself.
 //!
 //! * `Pair`: whatever is lost while one of two voters is removed, the last voter leads alone in the end.
 //! * `Leaders`: after any disturbance, a write costs the least number of messages, a detour carries only bursts, the
 //!   successor of a leader has the longest log, and all members get all writes.
 
 use lockstep_core::Mutation;
+use lockstep_sim::check::Jury;
+use lockstep_sim::knobs::Knobs;
 use lockstep_sim::random::Random;
 use lockstep_sim::scripted_cluster::ScriptedCluster;
 
 use crate::search::{self, Component, Operation, reached};
 
+const CHECKERS: &[&str] = &["election-safety", "log-matching", "leader-completeness", "state-machine-safety"];
 const REPLICA: u64 = 4;
 /// Two elections, with their longest timeouts.
 const SETTLES_TICKS: u64 = 45;
@@ -31,7 +34,8 @@ struct Leaders {
 
 impl Script {
     fn new(members: u64, random: &mut Random) -> Script {
-        let (mut script, seed) = (Script(ScriptedCluster::new()), random.below(1_000));
+        let jury = Jury::of(&Knobs::plain(members, 0), CHECKERS);
+        let (mut script, seed) = (Script(ScriptedCluster::before(jury)), random.below(1_000));
         script.run(&format!("cluster {members} seed={seed}; campaign {}; run 2", random.between(1, members)));
         script
     }

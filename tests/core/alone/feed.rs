@@ -1,6 +1,6 @@
-//! The feed of a member and the threads on it, which work only when they are woken. A write wakes no thread that does
-//! not watch it. A sleeping thread misses no event, gives no early progress notification, forgets no progress request,
-//! pins no view, and loses no watcher to a compaction.
+//! The feed of a member and the threads on it, which work only when they are woken. The checker `watches` judges what
+//! clients get. A write wakes no thread that does not watch it. A sleeping thread forgets no progress request, pins no
+//! view, and loses no watcher to a compaction.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -16,7 +16,10 @@ use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::*;
 use lockstep_proto::raftpb::Entry;
+use lockstep_sim::check::{Jury, Seen, WatchEvent};
 use lockstep_sim::disk::MemDisk;
+use lockstep_sim::knobs::Knobs;
+use lockstep_sim::ops::WatchSpec;
 use lockstep_sim::random::Random;
 use prost::Message;
 use rand_chacha::ChaCha8Rng;
@@ -38,9 +41,7 @@ struct Member {
     upkeep: VecDeque<apply::Input>,
     feed: Arc<Feed>,
     threads: Vec<Thread>,
-    exists: [bool; KEYS as usize],
-    /// The revision and the key of each event.
-    history: Vec<(i64, u8)>,
+    jury: Jury,
     /// The views that were published for a put, each in a new `Arc`.
     views: Vec<Weak<View>>,
     now: Instant,
@@ -67,8 +68,6 @@ struct Watcher {
     keys: std::ops::Range<u8>,
     is_created: bool,
     start: i64,
-    /// The client has all events before this revision.
-    next: i64,
     /// It has begun in the past, or its thread has met a large deletion or a long queue.
     may_lag: bool,
 }
@@ -125,8 +124,7 @@ impl Component for Member {
             upkeep: VecDeque::new(),
             feed,
             threads,
-            exists: Default::default(),
-            history: Vec::new(),
+            jury: Jury::of(&Knobs::plain(1, 0), &["watches"]),
             views: Vec::new(),
             now: Instant(0),
             watchers_made: 0,
@@ -160,21 +158,16 @@ impl Member {
     }
 
     fn put_key(&mut self, key: u8) {
-        self.history.push((self.revision() + 1, key));
-        self.exists[usize::from(key)] = true;
         let put = Some(PutRequest { key: vec![b'a' + key].into(), ..Default::default() });
         self.apply(InternalRaftRequest { put, ..Default::default() });
         self.views.push(Arc::downgrade(&self.applier.view()));
     }
 
     fn delete(&mut self, random: &mut Random) {
-        let keys = draw_keys(random);
-        let revision = self.revision() + 1;
-        let deleted = keys.clone().filter(|key| std::mem::take(&mut self.exists[usize::from(*key)]));
-        self.history.extend(deleted.map(|key| (revision, key)));
-        let (key, range_end) = bounds(&keys);
+        let (key, end) = bounds(&draw_keys(random));
         self.threads.iter_mut().for_each(Thread::may_lag);
-        let delete_range = Some(DeleteRangeRequest { key, range_end, prev_kv: false });
+        let delete_range =
+            Some(DeleteRangeRequest { key: key.into(), range_end: end.unwrap_or_default().into(), prev_kv: false });
         self.apply(InternalRaftRequest { delete_range, ..Default::default() });
     }
 
@@ -198,23 +191,16 @@ impl Member {
         let start_revision = *random.pick(&[0, 0, 1.max(newest - 5), newest, newest + 2, newest + 3]);
         let start = if start_revision == 0 { newest + 1 } else { start_revision };
         self.watchers_made += 1;
-        let (key, range_end) = bounds(&keys);
-        let create = WatchCreateRequest {
-            key,
-            range_end,
-            start_revision,
-            watch_id: self.watchers_made,
-            progress_notify: true,
-            prev_kv: random.below(2) == 0,
-            ..Default::default()
-        };
-        note!("  thread {lane} at {newest}: {create:?}");
+        let ((key, end), id) = (bounds(&keys), self.watchers_made);
+        let [prev_kv, no_put, no_delete] = [500, 100, 100].map(|permille| random.permille(permille));
+        let spec =
+            WatchSpec { key, end, from: start_revision, prev_kv, no_put, no_delete, notify: true, fragment: false };
+        note!("  thread {lane} at {newest}: watcher {id}, {spec}");
         let thread = &mut self.threads[lane];
         thread.may_have_alarm |= start_revision > newest;
-        thread
-            .watchers
-            .insert(create.watch_id, Watcher { keys, is_created: false, start, next: start, may_lag: start <= newest });
-        self.request(lane, RequestUnion::CreateRequest(create));
+        thread.watchers.insert(id, Watcher { keys, is_created: false, start, may_lag: start <= newest });
+        tell(&mut self.jury, id, WatchEvent::Asked { spec: &spec, from: start_revision });
+        self.request(lane, spec.request(id as u64, start_revision).request_union.expect("it creates"));
     }
 
     fn cancel(&mut self, random: &mut Random) {
@@ -246,11 +232,12 @@ impl Member {
             self.work(lane, 2);
         }
         let newest = self.applier.view();
+        // No watcher counts as catching up any more.
+        self.jury.now_us += 10_000_000;
+        self.jury.show(&Seen::AtRest { status: &Default::default(), view: &newest });
+        self.jury.show(&Seen::Over);
         for thread in &mut self.threads {
-            for (id, watcher) in &mut thread.watchers {
-                assert_eq!(watcher.owed(&self.history, newest.rev()), [], "watcher {id} lacks events");
-                watcher.may_lag = false;
-            }
+            thread.watchers.values_mut().for_each(|watcher| watcher.may_lag = false);
             let waits = thread.watchers.values().any(|watcher| watcher.start > newest.rev());
             assert!(waits || thread.asked.is_none(), "a progress request is not answered");
         }
@@ -269,7 +256,7 @@ impl Member {
         if std::mem::take(&mut thread.is_catch_up_due) {
             thread.subscriber.step(self.now, Input::CatchUp(self.applier.view()), &mut thread.effects);
         }
-        thread.read(self.now, &self.history);
+        thread.read(self.now, &mut self.jury);
     }
 
     fn request(&mut self, lane: usize, request: RequestUnion) {
@@ -280,7 +267,7 @@ impl Member {
     fn step(&mut self, lane: usize, input: Input) {
         let thread = &mut self.threads[lane];
         thread.subscriber.step(self.now, input, &mut thread.effects);
-        thread.read(self.now, &self.history);
+        thread.read(self.now, &mut self.jury);
     }
 
     fn apply(&mut self, request: InternalRaftRequest) {
@@ -302,6 +289,8 @@ impl Member {
     }
 
     fn publish(&mut self, view: &Arc<View>, changes: &Arc<[Change]>) {
+        self.jury.show_revisions(view);
+        self.jury.show(&Seen::Published { member: 1, view });
         for lane in self.feed.publish(view, changes) {
             self.threads[lane].is_woken = true;
         }
@@ -343,12 +332,12 @@ impl Thread {
         self.watchers.values_mut().for_each(|watcher| watcher.may_lag = true);
     }
 
-    fn read(&mut self, now: Instant, history: &[(i64, u8)]) {
+    fn read(&mut self, now: Instant, jury: &mut Jury) {
         while !self.effects.0.is_empty() {
             match self.effects.0.remove(0) {
                 Effect::CatchUp => self.is_catch_up_due = true,
                 Effect::Send { response, .. } => {
-                    self.check(&response, history);
+                    self.check(&response, jury);
                     let taken = Input::Taken { stream: STREAM, charge: response.charge };
                     self.subscriber.step(now, taken, &mut self.effects);
                 }
@@ -356,42 +345,44 @@ impl Thread {
         }
     }
 
-    fn check(&mut self, response: &Response, history: &[(i64, u8)]) {
+    fn check(&mut self, response: &Response, jury: &mut Jury) {
         let Response { watch_id, revision, .. } = *response;
         match (&response.what, self.watchers.get_mut(&watch_id)) {
-            (What::Created, Some(watcher)) => watcher.is_created = true,
-            (What::Canceled, Some(_)) => drop(self.watchers.remove(&watch_id)),
-            (What::Compacted(_), Some(watcher)) => {
+            (What::Created, Some(watcher)) => {
+                watcher.is_created = true;
+                tell(jury, watch_id, WatchEvent::Created { revision });
+            }
+            (What::Canceled, Some(_)) => {
+                self.watchers.remove(&watch_id);
+                tell(jury, watch_id, WatchEvent::Canceled);
+            }
+            (What::Compacted(revision), Some(watcher)) => {
                 assert!(watcher.may_lag, "a compaction has canceled watcher {watch_id}, which kept up");
                 self.watchers.remove(&watch_id);
+                tell(jury, watch_id, WatchEvent::Compacted { revision: *revision });
             }
-            (What::Events { events, .. }, Some(watcher)) => {
+            (What::Events { events, .. }, Some(_)) => {
                 let read =
                     events.unread().map(|unread| unread.read(|| unreachable!("they hold a view")).expect("rows"));
                 let read = read.as_ref().unwrap_or(events);
                 assert_eq!((read.encoded_len(), read.count()), (events.encoded_len(), events.count()));
-                let sent = read.list().iter().flat_map(|event| &event.kv);
-                let sent = Vec::from_iter(sent.map(|kv| (kv.mod_revision, kv.key[0] - b'a')));
-                assert_eq!(sent, watcher.owed(history, revision), "the events of watcher {watch_id}");
-                watcher.next = revision + 1;
+                tell(jury, watch_id, WatchEvent::Events { revision, events: read.list() });
             }
-            (What::Progress, Some(watcher)) => assert_eq!(watcher.owed(history, revision), [], "early progress"),
+            (What::Progress, Some(_)) => tell(jury, watch_id, WatchEvent::Progress { revision, asked: false }),
             (What::Progress, None) => {
                 assert!(self.asked.take().is_some_and(|asked| asked <= revision), "progress at {revision} is stale");
-                let mut created = self.watchers.values().filter(|watcher| watcher.is_created);
-                assert!(created.all(|watcher| watcher.owed(history, revision).is_empty()), "early progress");
+                for (id, _) in self.watchers.iter().filter(|(_, watcher)| watcher.is_created) {
+                    tell(jury, *id, WatchEvent::Progress { revision, asked: true });
+                }
             }
             _ => panic!("nobody has asked for {response:?}"),
         }
     }
 }
 
-impl Watcher {
-    /// The events up to this revision that the client lacks.
-    fn owed(&self, history: &[(i64, u8)], upto: i64) -> Vec<(i64, u8)> {
-        let is_owed = |(revision, key): &(i64, u8)| (self.next..=upto).contains(revision) && self.keys.contains(key);
-        history.iter().copied().filter(is_owed).collect()
-    }
+#[track_caller]
+fn tell(jury: &mut Jury, watch_id: i64, event: WatchEvent) {
+    jury.show(&Seen::Watch { watcher: watch_id as u64, member: 1, event });
 }
 
 fn lane(random: &mut Random) -> usize {
@@ -404,9 +395,9 @@ fn draw_keys(random: &mut Random) -> std::ops::Range<u8> {
 }
 
 /// etcd's `key` and `range_end`.
-fn bounds<B: From<Vec<u8>>>(keys: &std::ops::Range<u8>) -> (B, B) {
-    let end = if keys.len() > 1 { vec![b'a' + keys.end] } else { Vec::new() };
-    (vec![b'a' + keys.start].into(), end.into())
+fn bounds(keys: &std::ops::Range<u8>) -> (String, Option<String>) {
+    let key = |number: u8| char::from(b'a' + number).to_string();
+    (key(keys.start), (keys.len() > 1).then(|| key(keys.end)))
 }
 
 #[test]

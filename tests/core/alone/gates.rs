@@ -1,11 +1,15 @@
-//! The gates before consensus, under callers with drawn weights and costs. No write overtakes, waits beside free space
-//! or starves. A gate is as wide as the latency of writes allows, and opens when none returns.
+//! The gates before consensus, under callers with drawn weights and costs. The checker `fairness` judges their shares.
+//! No write overtakes one of its caller, or waits beside free space. A gate is as wide as the latency of writes allows,
+//! and opens when none returns.
 
 use std::collections::BTreeMap;
 
 use lockstep_core::Mutation;
 use lockstep_core::member::fair::{Flow, Passed, Proposals, SMALL_BYTES, Ticket};
 use lockstep_core::ports::clock::Instant;
+use lockstep_sim::check::{Jury, Seen};
+use lockstep_sim::history::Turn;
+use lockstep_sim::knobs::Knobs;
 use lockstep_sim::random::Random;
 
 use crate::search::{self, Component, Operation, reached};
@@ -15,6 +19,7 @@ const STALL_MS: u64 = 500;
 
 struct Gates {
     gates: Proposals<u64>,
+    jury: Jury,
     flows: Vec<Flow>,
     /// For small and for large writes.
     lanes: [Lane; 2],
@@ -26,8 +31,7 @@ struct Gates {
 struct Lane {
     /// By their numbers.
     waiting: BTreeMap<u64, Waiting>,
-    /// The cost, the time of passing, and whether the write still counts.
-    under_way: Vec<(Passed, u64, u64, bool)>,
+    under_way: Vec<UnderWay>,
     width_bytes: u64,
     fastest_ms: Option<u64>,
     probed_ms: u64,
@@ -40,8 +44,14 @@ struct Waiting {
     flow: Flow,
     cost: u64,
     ticket: Ticket,
-    /// By caller: the largest share that has passed while this was its caller's next write, and the sum of them.
-    overtaken: BTreeMap<u64, (u64, u64)>,
+}
+
+struct UnderWay {
+    id: u64,
+    passed: Passed,
+    cost: u64,
+    passed_ms: u64,
+    counts: bool,
 }
 
 impl Component for Gates {
@@ -55,13 +65,15 @@ impl Component for Gates {
         ("withdraw", 2, Gates::withdraw),
         ("tick", 2, |gates, random| gates.tick(*random.pick(&[1, 1, 100, 100, 400, 6_000]))),
     ];
-    const DEEP_STATES: &[&str] = &["gate opened because no write returned", "gate grew", "gate shrank", "turn taken"];
+    const DEEP_STATES: &[&str] =
+        &["gate opened because no write returned", "gate grew", "gate shrank", "judged: share of a caller"];
     const MUTANTS: &[Mutation] = &[Mutation::FirstComeFirstServed, Mutation::LostWritesKeepTheirTurn];
 
     fn new(random: &mut Random) -> Gates {
         let flows = (1..=random.between(2, 4)).map(|id| Flow { id, weight: *random.pick(&[1, 1, 2, 5]) }).collect();
         let lanes = [(); 2].map(|()| Lane { width_bytes: LEAST_BYTES, ..Lane::default() });
-        Gates { gates: Proposals::new(LEAST_BYTES), flows, lanes, now_ms: 0, writes: 0 }
+        let jury = Jury::of(&Knobs { gate_bytes: LEAST_BYTES, ..Knobs::plain(1, 0) }, &["fairness"]);
+        Gates { gates: Proposals::new(LEAST_BYTES), jury, flows, lanes, now_ms: 0, writes: 0 }
     }
 
     fn finish(&mut self, _: &mut Random) {
@@ -76,13 +88,12 @@ impl Gates {
         for _ in 0..random.between(1, 12) {
             self.writes += 1;
             let (lane, number) = (&mut self.lanes[usize::from(cost > SMALL_BYTES)], self.writes);
+            tell(&mut self.jury, Turn::Arrives { id: number, flow, cost, of_tenant: None });
             let entered = self.gates.enter(Instant(self.now_ms), flow, cost, || number);
             assert_eq!(entered.is_ok(), lane.waiting.is_empty() && lane.has_room(cost), "{cost} bytes of {flow:?}");
             match entered {
-                Ok(passed) => lane.pass(passed, cost, self.now_ms),
-                Err(ticket) => {
-                    _ = lane.waiting.insert(number, Waiting { flow, cost, ticket, overtaken: BTreeMap::new() })
-                }
+                Ok(passed) => lane.pass(&mut self.jury, (number, passed), cost, self.now_ms),
+                Err(ticket) => _ = lane.waiting.insert(number, Waiting { flow, cost, ticket }),
             }
             self.admit();
         }
@@ -93,7 +104,8 @@ impl Gates {
         if lane.under_way.is_empty() {
             return;
         }
-        let (passed, cost, passed_ms, _) = lane.under_way.remove(0);
+        let UnderWay { id, passed, cost, passed_ms, .. } = lane.under_way.remove(0);
+        tell(&mut self.jury, Turn::Leaves { id, is_applied });
         self.gates.leave(Instant(now_ms), passed, is_applied);
         if is_applied {
             (lane.moved_ms, lane.returned_ms, lane.is_open) = (now_ms, now_ms, false);
@@ -108,8 +120,7 @@ impl Gates {
         let write = lane.waiting.remove(&number).expect("just found");
         assert_eq!(self.gates.withdraw(write.cost, write.ticket), Some(number));
         assert_eq!(self.gates.withdraw(write.cost, write.ticket), None);
-        // The caller's next write takes the place of this one.
-        lane.waiting.values_mut().for_each(|other| _ = other.overtaken.remove(&write.flow.id));
+        tell(&mut self.jury, Turn::Leaves { id: number, is_applied: false });
         self.admit();
     }
 
@@ -120,7 +131,7 @@ impl Gates {
         let is_stalled = self.lanes.iter().all(|lane| lane.returned_ms + STALL_MS <= self.now_ms);
         for lane in self.lanes.iter_mut().filter(|it| !it.waiting.is_empty() && it.moved_ms + STALL_MS <= self.now_ms) {
             lane.is_open = is_stalled;
-            lane.under_way.iter_mut().for_each(|write| write.3 = false);
+            lane.under_way.iter_mut().for_each(|write| write.counts = false);
         }
         self.admit();
     }
@@ -129,10 +140,9 @@ impl Gates {
         while let Some((passed, number)) = self.gates.admit(Instant(self.now_ms)) {
             let lane = self.lanes.iter_mut().find(|lane| lane.waiting.contains_key(&number)).expect("it waits");
             assert!(lane.heads().contains(&number), "a write overtakes one of its own caller");
-            let Waiting { flow, cost, .. } = lane.waiting.remove(&number).expect("just found");
+            let Waiting { cost, .. } = lane.waiting.remove(&number).expect("just found");
             assert!(lane.has_room(cost), "the gate is too wide");
-            lane.take_turn(flow, cost);
-            lane.pass(passed, cost, self.now_ms);
+            lane.pass(&mut self.jury, (number, passed), cost, self.now_ms);
         }
         for lane in &self.lanes {
             let is_blocked = |number: &u64| !lane.has_room(lane.waiting[number].cost);
@@ -143,7 +153,7 @@ impl Gates {
 
 impl Lane {
     fn used_bytes(&self) -> u64 {
-        self.under_way.iter().filter(|write| write.3).map(|write| write.1).sum()
+        self.under_way.iter().filter(|write| write.counts).map(|write| write.cost).sum()
     }
 
     fn has_room(&self, cost: u64) -> bool {
@@ -156,24 +166,12 @@ impl Lane {
         by_caller.into_values().collect()
     }
 
-    /// While a caller's next write waits, another caller passes at most as much, by weight, and one write more.
-    fn take_turn(&mut self, flow: Flow, cost: u64) {
-        for number in self.heads() {
-            let write = self.waiting.get_mut(&number).expect("it waits");
-            if write.flow != flow {
-                reached("turn taken");
-                let (largest, sum) = write.overtaken.entry(flow.id).or_default();
-                (*largest, *sum) = ((cost / flow.weight).max(*largest), *sum + cost / flow.weight);
-                assert!(*sum <= write.cost / write.flow.weight + *largest + 1, "{:?} starves", write.flow);
-            }
-        }
-    }
-
-    fn pass(&mut self, passed: Passed, cost: u64, now_ms: u64) {
+    fn pass(&mut self, jury: &mut Jury, (id, passed): (u64, Passed), cost: u64, now_ms: u64) {
+        tell(jury, Turn::Passes { id });
         if !self.is_open && self.used_bytes() == 0 {
             self.moved_ms = now_ms;
         }
-        self.under_way.push((passed, cost, now_ms, !self.is_open));
+        self.under_way.push(UnderWay { id, passed, cost, passed_ms: now_ms, counts: !self.is_open });
     }
 
     /// Every 10 s, a gate begins again with its least width.
@@ -194,6 +192,11 @@ impl Lane {
             self.width_bytes = (self.width_bytes + step).min(32 * LEAST_BYTES);
         }
     }
+}
+
+#[track_caller]
+fn tell(jury: &mut Jury, turn: Turn) {
+    jury.show(&Seen::Turn { member: 1, turn: &turn });
 }
 
 #[test]

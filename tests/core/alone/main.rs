@@ -1,6 +1,8 @@
-//! Components of the core run alone, on the simulator's disk and bucket. A seed draws operations, damage and crashes,
-//! and all results are compared with a plain model. A whole simulated cluster seldom reaches these states.
+//! Components of the core run alone, on the simulator's disk and bucket. A seed draws operations, damage and crashes.
+//! A whole simulated cluster seldom reaches these states.
 //!
+//! `consensus`, `feed`, `gates` and `routines` show their events to the swarm's checkers. A component has a model of
+//! its own only for what these cannot see, such as the records of a log, or an archive whose snapshots are stand-ins.
 //! Each component's file says what must hold.
 //!
 //! * `log` draws appends, overwrites, snapshots, releases; power cuts, failed writes and fsyncs, a full disk, damaged

@@ -1,11 +1,12 @@
-//! The periodic jobs of one member, whose requests may fail. Only a leader proposes. An alarm names the corrupt voter,
-//! and a corrupt replica stops itself. The space alarm is disarmed only with space, and compactions keep their
-//! retention. A run without a failure does all that is due.
+//! The periodic jobs of one member, whose requests may fail. The checker `housekeeping` judges what they decide about
+//! space and history, and they propose just that. Only a leader proposes. An alarm names the corrupt voter, and a
+//! corrupt replica stops itself.
 
 use std::sync::Arc;
 
 use lockstep_core::Mutation;
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::jobs::compaction_request;
 use lockstep_core::member::jobs::compactor::Compactor;
 use lockstep_core::member::jobs::corruption::{Hashed, alarm};
 use lockstep_core::member::jobs::hashes::CompactionHashes;
@@ -17,6 +18,9 @@ use lockstep_core::member::membership::replica;
 use lockstep_core::mvcc::HashKv;
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
+use lockstep_sim::check::{Jury, Seen};
+use lockstep_sim::facts::Fact;
+use lockstep_sim::knobs::Knobs;
 use lockstep_sim::random::Random;
 
 use crate::members::Members;
@@ -24,11 +28,12 @@ use crate::search::{self, Component, Operation, reached};
 
 const REPLICA: u64 = 4;
 const QUOTA_BYTES: u64 = 1_000;
-const KEPT_REVISIONS: i64 = 5;
+const KEPT_REVISIONS: u64 = 5;
 
 struct Routines {
     own: u64,
     facts: Facts,
+    jury: Jury,
     /// The quota, the compactor, the periodic check, and the check of compactions.
     jobs: [Box<dyn Routine>; 4],
     hashes: CompactionHashes,
@@ -52,8 +57,8 @@ impl Component for Routines {
             all.facts.usage.revision += random.between(1, 9) as i64;
             all.facts.usage.size_bytes = *random.pick(&[100, 850, 950]);
         }),
-        ("check the quota", 4, Routines::check_quota),
-        ("compact", 2, Routines::compact),
+        ("check the quota", 4, |all, random| all.tidy(0, random)),
+        ("compact", 2, |all, random| all.tidy(1, random)),
         ("check the hashes", 2, |all, random| all.check_hashes(2, random)),
         ("check a compaction", 2, |all, random| all.check_hashes(3, random)),
         ("raise the space alarm", 1, |all, _| {
@@ -80,11 +85,14 @@ impl Component for Routines {
         };
         let jobs: [Box<dyn Routine>; 4] = [
             Box::new(QuotaJob::new(QUOTA_BYTES, true)),
-            Box::new(CompactorJob::new(Compactor::revisions(KEPT_REVISIONS, 1_000))),
+            Box::new(CompactorJob::new(Compactor::revisions(KEPT_REVISIONS as i64, 1_000))),
             Box::new(PeriodicCheckJob::new(own, 1_000)),
             Box::new(CompactionCheckJob::new(own, 1_000, hashes.clone())),
         ];
-        Routines { own, facts, jobs, hashes, corrupt: None }
+        let knobs = Knobs { auto_compaction_revisions: KEPT_REVISIONS, ..Knobs::plain(3, 0) };
+        let mut jury = Jury::of(&knobs, &["housekeeping"]);
+        jury.show(&Seen::Within { member: own, fact: &Fact::Quota(Some(QUOTA_BYTES)) });
+        Routines { own, facts, jury, jobs, hashes, corrupt: None }
     }
 
     /// One run compacts, and the next one disarms.
@@ -96,19 +104,15 @@ impl Component for Routines {
 }
 
 impl Routines {
-    fn check_quota(&mut self, random: &mut Random) {
-        let Usage { size_bytes, .. } = self.facts.usage;
-        let is_pressed = 100 * size_bytes >= 80 * QUOTA_BYTES || !self.facts.alarms.is_empty();
-        for request in self.run(0, 200, random).proposed {
-            assert!(is_pressed && (request.compaction.is_some() || 100 * size_bytes < 90 * QUOTA_BYTES), "{request:?}");
-        }
-    }
-
-    fn compact(&mut self, random: &mut Random) {
-        let (run, usage) = (self.run(1, 200, random), self.facts.usage);
-        let due = usage.revision - KEPT_REVISIONS;
-        assert!(run.proposed.iter().all(|it| it.compaction.as_ref().is_some_and(|it| it.revision == due)));
-        assert!(usage.compact_revision >= due || run.has_failed || !self.facts.leads, "no compaction to {due}");
+    fn tidy(&mut self, job: usize, random: &mut Random) {
+        let run = self.run(job, 200, random);
+        let decided = Vec::from_iter(run.notes.iter().flat_map(|note| match note {
+            Note::QuotaChecked(_, effects) => Vec::from_iter(effects.iter().filter_map(|it| it.request())),
+            Note::HistoryChecked(Some(revision)) => vec![compaction_request(*revision, false)],
+            _ => Vec::new(),
+        }));
+        let is_done = if run.has_failed { decided.starts_with(&run.proposed) } else { decided == run.proposed };
+        assert!(is_done, "it has decided {decided:?}, but proposed {:?}", run.proposed);
     }
 
     fn check_hashes(&mut self, job: usize, random: &mut Random) {
@@ -129,7 +133,13 @@ impl Routines {
     fn run(&mut self, job: usize, failing_permille: u64, random: &mut Random) -> Run {
         let (mut run, mut outcome) = (Run::default(), Outcome::Due);
         for _ in 0..10 {
-            let action = self.jobs[job].step(&self.facts, outcome, &mut run.notes);
+            let (mut notes, result) =
+                (Vec::new(), if let Outcome::Answered(result) = outcome { result } else { Ok(()) });
+            let action = self.jobs[job].step(&self.facts, outcome, &mut notes);
+            for fact in notes.iter().filter_map(|note| Fact::of_job(note, &self.facts, result)) {
+                self.jury.show(&Seen::Within { member: self.own, fact: &fact });
+            }
+            run.notes.extend(notes);
             note!("  {action:?}");
             if let Action::Propose(request) = &action {
                 assert!(self.facts.leads, "a follower proposes");
