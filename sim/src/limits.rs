@@ -34,8 +34,6 @@ pub enum Circumstance {
     MajorityIsLost,
     /// The operator has added a learner, and `--max-learners` leaves no place for a member that rejoins.
     LearnersAreFull,
-    /// A disk has damaged values, which the fleet does not repair. So a leader may be unable to send a snapshot.
-    ValuesAreDamaged,
     /// A member has not announced its release, so it may be an etcd, whose lock calls win with a key that they find.
     UnknownRelease,
     /// The leader works, or cannot know that it should yield, and is faulty or out of this member's reach.
@@ -91,7 +89,6 @@ const TABLE: &[Limit] = &[
         Circumstance::LearnersAreFull,
         &[&["a voter is removed and not added", "a member does not rejoin"]],
     ),
-    limit("the fleet repairs no values", Circumstance::ValuesAreDamaged, &[IDLE]),
     limit("a member may be an etcd", Circumstance::UnknownRelease, &[&["key is left in the queue"]]),
     limit("a limit of Raft", Circumstance::LeaderCannotYield, &[SILENT]),
 ];

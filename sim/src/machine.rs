@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use lockstep_core::member::boot::RaftConfig;
+use lockstep_core::member::boot::{RaftConfig, WAL_DIR};
+use lockstep_core::member::life_cycle::Start;
+use lockstep_core::member::life_cycle::callers::Caller;
 use lockstep_core::member::membership::Membership;
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::Role;
@@ -43,6 +45,8 @@ pub struct Machine {
     pub(crate) place: Place,
     /// When its last transfer of a snapshot has ended.
     pub(crate) snapshot_sent_us: Option<u64>,
+    /// Whether its log has had an entry. Until then, a restart is like a first start.
+    pub(crate) has_entries: bool,
     /// The log index up to which the store is durable.
     pub(crate) stored: u64,
     /// The number of active disk faults that allow this member to stop, or to refuse to start.
@@ -58,8 +62,15 @@ pub struct Machine {
     /// Flipped bits that the process has read at its start, and does not need. They are flipped back at the next start.
     pub(crate) harmless: Vec<(String, u64, u8)>,
     pub(crate) harm: Harm,
+    /// An operator may do anything to its disk. The fleet judges why it stops.
+    pub(crate) is_operated: bool,
+    pub(crate) flags: Flags,
     /// The process, while it cannot boot and asks its peers.
-    pub(crate) patient: Option<BootRepair>,
+    pub(crate) patient: Option<Box<Patient>>,
+    /// The process, while it listens before a bootstrap: until when, and who has dialled it.
+    pub(crate) callers: Option<(u64, Vec<Caller>)>,
+    /// Why the process has last waited or ended.
+    pub(crate) trouble: String,
     /// The guard of the process is closed, so it serves no clients yet.
     pub(crate) is_guarded: bool,
     /// The machine whose peer URL this one has.
@@ -87,6 +98,25 @@ pub struct Machine {
     pub(crate) shown: Option<(Role, u64, u64)>,
     /// The last list of members that it has reported, with its index, until a view is published.
     pub(crate) unaudited_members: Option<(u64, Arc<Membership>)>,
+}
+
+/// The flags that decide how a process starts, and the size of its volume.
+pub(crate) struct Flags {
+    /// `--initial-cluster`
+    pub named: Vec<u64>,
+    /// `--initial-cluster-state=existing`
+    pub joins: bool,
+    /// `--force-new-cluster`
+    pub forces: bool,
+    /// `cluster recover` restarts the process, and bumps its revision by so much, unless that is 0.
+    pub order: Option<i64>,
+    pub wal_dir: &'static str,
+    pub capacity_bytes: Option<u64>,
+}
+
+pub(crate) struct Patient {
+    pub start: Start,
+    pub repair: BootRepair,
 }
 
 /// The data that faults may have made wrong or unreadable.
@@ -167,6 +197,7 @@ impl Machine {
             place: if id > knobs.members { Place::Spare } else { Place::Member },
             client_cuts: 0,
             snapshot_sent_us: None,
+            has_entries: false,
             stored: 0,
             damaged: 0,
             excused_beats: 0,
@@ -175,7 +206,18 @@ impl Machine {
             neglected_in: 0,
             harmless: Vec::new(),
             harm: Harm::default(),
+            is_operated: false,
+            flags: Flags {
+                named: Vec::from_iter(1..=knobs.members),
+                joins: id > knobs.members,
+                forces: false,
+                order: None,
+                wal_dir: WAL_DIR,
+                capacity_bytes: None,
+            },
             patient: None,
+            callers: None,
+            trouble: String::new(),
             is_guarded: false,
             home: id,
             ended_by: "never started".into(),
@@ -201,11 +243,11 @@ impl Machine {
 
     /// Whether a disk fault allows this member to fail.
     pub(crate) fn may_fail(&self) -> bool {
-        self.has_damage() || self.excused_beats > 0
+        self.has_damage() || self.excused_beats > 0 || self.is_operated
     }
 
     pub(crate) fn has_process(&self) -> bool {
-        self.member.is_up() || self.patient.is_some()
+        self.member.is_up() || self.patient.is_some() || self.callers.is_some()
     }
 
     pub(crate) fn has_damage(&self) -> bool {
@@ -216,7 +258,7 @@ impl Machine {
 /// The role of a machine in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// The machine has no member yet.
+    /// The machine has no member yet, or an operator has stopped it.
     Spare,
     Member,
     /// The ID of this machine has been added for a member that rejoins, which does not know that yet.

@@ -279,6 +279,12 @@ fn simulated_members_run_the_guard_and_the_checks() {
              10s wipe 4 for 1ms\n",
             &["4 starts, life 2", "4 has published", "4 does not start: member 4 has already been"],
         ),
+        // An empty initial member joins restored ones, and restarts before it has their snapshot. Later it is wiped.
+        (
+            "members 3\nuntil 18s\ndefaults server\nknob restored_puts 5\nknob restored_without 2\n\
+             0s drop *->2 MsgSnap for 6s\n4s restart 2 for 100ms\n11s wipe 2 for 1ms\n",
+            &["2 starts, life 2", "2 has published", "2 does not start: member 2 has already been"],
+        ),
         // A joining member loses power while its first write hangs. It must not have published its attributes by then.
         (
             "members 3\nuntil 18s\nknob spares 1\nknob publish 1\n3s add 4 by 1\n3.05s slow-disk 4 by 9s for 3s\n\

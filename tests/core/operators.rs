@@ -11,11 +11,19 @@ fn lines_of(acts: &str) -> String {
     acts.split("; ").map(|act| act.replacen(' ', " operator ", 1) + "\n").collect()
 }
 
+fn trace_of(acts: &str) -> String {
+    played(&format!("members 3\nuntil 38s\ndefaults server\nknob auto_rejoin 1\nknob spares 2\n{}", lines_of(acts)))
+}
+
 #[track_caller]
 fn check(acts: &str, expected: &str) {
-    let lines = lines_of(acts);
-    let trace = played(&format!("members 3\nuntil 38s\ndefaults server\nknob auto_rejoin 1\nknob spares 2\n{lines}"));
+    let trace = trace_of(acts);
     assert!(trace.contains(expected), "{acts}: no {expected:?} in\n{trace}");
+}
+
+/// A time at which there is a leader, but no member has published itself since `since_ms`.
+fn before_publication(acts: &str, since_ms: u64, by_ms: u64) -> u64 {
+    first_after(&trace_of(acts), since_ms, "has published itself").0 - by_ms
 }
 
 /// Plays the scenario again, with one more act right after the last line of its trace that has this `event`.
@@ -41,7 +49,7 @@ fn first_after(trace: &str, since_ms: u64, event: &str) -> (u64, u64) {
 fn files_stay_beside_another_history() {
     check("4s save 1; 5s restore 1,2 from 1; 9s damage-log 3", "the files are of history");
     check("4s unmount 1,2,3; 9s mount 1; 11s damage-store 1", "it belongs to another history");
-    check("4s isolate 1; 4s force 1; 6s unforce 1; 6s connect 1", "2 exits: it was removed");
+    check("4s isolate 1; 4s force 1; 6s unforce 1; 6s connect 1", "2 stops: it was removed");
 }
 
 /// The leader still has the entry when the two others ask for it, so both begin to rejoin.
@@ -65,9 +73,10 @@ fn a_member_serves_after_a_rollback_to_a_damaged_store() {
 
 #[test]
 fn a_member_of_the_same_history_is_repaired() {
-    check("4s image 1; 7s roll-back 1", "1 puts its files aside");
+    check("4s image 2; 7s roll-back 2", "2 puts its files aside");
     check("7s shrink-disk 1; 7s damage-log 1", "1 deletes its files");
     check("7s damage-store 1", "1 has fetched the store");
+    check("9s damage-values 1", "1 is sound again");
 }
 
 #[test]
@@ -87,7 +96,11 @@ fn no_force_and_no_empty_member_overrules_a_cluster() {
         (format!("{grown}; 15s stop 2,3; 15s unforce 1; 15s crash 1; 18s force 1"), 38, " 1 acknowledges write"),
         ("3s force 1".to_owned(), 3, "cluster has a quorum"),
         (format!("{rivals}; 8s connect 2"), 8, "yields to its rival"),
-        (format!("{rivals}; 8s unforce 1; 8s stop 1; 8s connect 2; 9s start 1"), 8, "1 exits: another survivor"),
+        (
+            format!("{rivals}; 8s unforce 1; 8s stop 1; 8s connect 2; 9s start 1"),
+            8,
+            "1 does not start: another survivor",
+        ),
         ("7s replica 4; 10s wipe 1,2,3".to_owned(), 10, "calls this one"),
         ("7s replica 4; 10s stop 4; 10s wipe 1,2,3".to_owned(), 38, " 1 acknowledges write"),
     ] {
@@ -122,7 +135,9 @@ fn empty_members_keep_waiting_for_a_restored_one_that_falls_silent() {
 #[test]
 fn a_change_that_cannot_finish_does_not_begin() {
     check("7s standby 4; 9s unmount 1; 12s mount 1", "--max-learners (1) is reached");
-    check("9s damage-values 1; 13s retain 1", "the data of m1 is damaged");
+    let acts = lines_of("9s damage-values 1; 13s retain 1");
+    let trace = played(&format!("members 3\nuntil 15s\ndefaults server\nknob auto_repair 0\n{acts}"));
+    assert!(trace.contains("the data of m1 is damaged"), "{trace}");
 }
 
 #[test]
@@ -135,9 +150,13 @@ fn a_replacement_is_finished_although_the_volume_returns_in_its_middle() {
 /// Two replacements compete for the one place of a learner, so the sponsor of 4 fails after the removal.
 #[test]
 fn a_volume_that_returns_without_a_successor_rejoins() {
-    let head = "members 5\nuntil 34s\ndefaults server\nknob auto_rejoin 1\nknob spares 4\nknob replay_seed 43091";
-    let acts = lines_of("3s wipe 1; 3.419s unmount 4");
-    let trace = interrupted(&format!("{head}\n{acts}"), "its change has failed", "mount 4");
+    let head = "members 5\nuntil 34s\ndefaults server\nknob auto_rejoin 1\nknob spares 4";
+    let scenario = format!("{head}\n{}", lines_of("3s wipe 1; 3.003s unmount 4"));
+    let undisturbed = played(&scenario);
+    let (first_ms, _) = first_after(&undisturbed, 3_000, "proposes ConfChangeRemoveNode");
+    let (second_ms, _) = first_after(&undisturbed, first_ms, "proposes ConfChangeRemoveNode");
+    assert!(first_after(&undisturbed, second_ms, "proposes ConfChangeAddLearner").0 > second_ms + 100, "{undisturbed}");
+    let trace = played(&format!("{scenario}{}ms operator mount 4", second_ms + 20));
     assert!(trace.contains("4 puts its files aside"), "{trace}");
 }
 
@@ -196,8 +215,9 @@ fn a_volume_that_returns_with_a_damaged_store_rejoins() {
 #[test]
 fn a_second_restore_of_one_file_outlasts_a_restart() {
     let twice = "4s save 3; 4s restore 1,2,3 from 3; 9s restore 3 from 3; 11s restore 1 from 3";
-    check(&format!("{twice}; 12.65s stop 1; 12.65s crash 3; 20s start 1"), "3 has published itself in history");
-    check(&format!("{twice}; 12.65s damage-store 3"), "3 exits: the store member/snap/db is damaged");
+    let at_ms = before_publication(twice, 11_000, 4);
+    check(&format!("{twice}; {at_ms}ms stop 1; {at_ms}ms crash 3; 20s start 1"), "3 has published itself in history");
+    check(&format!("{twice}; {at_ms}ms damage-store 3"), "3 does not start: the store member/snap/db is damaged");
 }
 
 /// With these seeds, the restored members have voted, but have no leader yet, when the former member returns.
@@ -213,7 +233,7 @@ fn a_second_restore_of_one_file_outlasts_a_split_vote() {
 
 #[test]
 fn a_fresh_restore_takes_nothing_from_the_former_cluster() {
-    check("4s save 3; 6s restore 3 from 3; 6s damage-store 3", "3 exits: the store member/snap/db is damaged");
+    check("4s save 3; 6s restore 3 from 3; 6s damage-store 3", "3 does not start: the store member/snap/db is damaged");
     check("4s save 3; 4s wal-dir 1,2,3; 9s restore 1,2,3 from 3", "restored without --wal-dir");
 }
 
@@ -222,7 +242,7 @@ fn a_fresh_restore_takes_nothing_from_the_former_cluster() {
 fn a_forced_cluster_stops_a_new_restore_of_its_file() {
     let forced = "4s save 1; 4s restore 1,2,3 from 1; 9s stop 1,3; 9s force 2; 11s restore 1 from 1; 11s start 1,3; \
                   13s unforce 2";
-    check(&format!("{forced}; 15s restore 2 from 1"), "1 exits: a recovery has left it out");
+    check(&format!("{forced}; 15s restore 2 from 1"), "1 does not start: a recovery has left it out");
 }
 
 /// The store lacks the first removals, so the second ones are appended, and then refused.
@@ -240,10 +260,9 @@ fn a_volume_that_returns_with_an_empty_log_rejoins() {
 /// The volume goes before its member has published itself, so an empty one runs under its ID.
 #[test]
 fn a_restored_volume_that_returns_is_an_old_copy() {
-    let head = "members 3\nuntil 35s\ndefaults server\nknob auto_rejoin 1\nknob spares 2\nknob replay_seed 526023";
-    let acts = "1s wipe 3; 2s save 2; 2.02s restore 2,3,1 from 2; 3.02s restore 2,3,1 from 2; 5.18s unmount 2";
-    let trace = played(&format!("{head}\n{}8.13s operator mount 2", lines_of(acts)));
-    assert!(trace.contains("restored from an old copy"), "{trace}");
+    let restored = "2s save 2; 2s restore 1,2,3 from 2";
+    let at_ms = before_publication(restored, 2_000, 6);
+    check(&format!("{restored}; {at_ms}ms unmount 2; 8s mount 2"), "restored from an old copy");
 }
 
 #[test]
@@ -260,13 +279,28 @@ fn recovery_and_salvage_keep_acknowledged_writes() {
     check("4s save 1; 4s restore 1,2,3 from 1; 12s salvage 1 from 1; 12s stop 1,2,3", "1 is salvaged");
 }
 
+/// The quiet time begins when the last of these faults has ended.
+#[test]
+fn other_faults_hit_the_machines_of_an_operator() {
+    let head = "members 3\nuntil 45s\ndefaults server\nknob auto_rejoin 1\n7s operator wipe 2";
+    for (faults, is_judged) in [
+        ("8s pause 1 for 3s\n9s one-way 3->1 for 2s\n12s crash-torn 3 for 1s", true),
+        ("8s loss 1->3 200 permille for 4s\n8s stall 1 log for 3s", true),
+        ("20s crash 1 for 30s\n20s kill 3 for 30s", false),
+    ] {
+        let (struck, marks) = played_for(&format!("{head}\n{faults}"), |report| (report.faults, report.marks));
+        assert_eq!(struck.values().sum::<u64>(), 1 + faults.lines().count() as u64, "{faults}");
+        assert_eq!(marks.contains_key("judged: fleet's member has rejoined"), is_judged, "{faults}");
+    }
+}
+
 #[test]
 fn each_promise_of_the_manual_is_judged() {
     let page = include_str!("../../docs/internals/promises.md");
     let listed = BTreeSet::from_iter(page.split('`').filter(|quoted| quoted.starts_with("fleet")));
     let mut judged = BTreeSet::new();
     for (until_s, acts) in [
-        (37, "7s replica 4; 9s image 1; 10s damage-store 2; 14s roll-back 1"),
+        (37, "7s replica 4; 9s image 3; 10s damage-store 2; 14s roll-back 3"),
         (22, "7s replica 4; 10s stop 1,2,3; 13s recover 4; 17s start 1"),
         (8, "3s save 1; 3s restore 1,2 from 1"),
         (28, "3s image 1,2,3; 6s roll-back 1,2,3"),
@@ -286,7 +320,7 @@ fn wrong_lines_are_refused() {
     for (lines, expected) in [
         ("1s operator dance 1", "the acts are: stop start"),
         ("1s operator restore 1 from 4", "4 is not from 1 to 3"),
-        ("1s operator wipe 1\n2s crash 2 for 1s", "has only `operator` lines"),
+        ("1s operator wipe 1\n2s wipe 2 for 1s", "has only `operator` lines"),
     ] {
         let error = Scenario::parse(&format!("members 3\nuntil 9s\n{lines}")).unwrap_err();
         assert!(error.contains(expected), "{lines}: {error}");

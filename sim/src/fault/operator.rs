@@ -2,9 +2,12 @@
 //!
 //! # Model
 //!
-//! These acts begin new histories, and change the IDs of members. So a run that has one is a run of the *fleet*
-//! (`world/fleet`), in which numbers name machines, and which has no other faults. An act that changes a volume kills
-//! the machine's process first. A supervisor starts each process again after a second, unless it was stopped by `stop`.
+//! These acts begin new histories, and change the IDs of members. So a run that has one is judged by the *fleet*
+//! (`world/fleet`), and its numbers name machines. An act that changes a volume kills the machine's process first. A
+//! supervisor starts each process again after a second, unless it was stopped by `stop`.
+//!
+//! Such a run may also have crashes, pauses, slow or hung disks, and links that are cut, slow or lossy. It has no
+//! other events.
 //!
 //! # Acts
 //!
@@ -36,6 +39,10 @@ use super::{Fault, Kind, World};
 use crate::words::{Words, clip, print_members};
 
 pub(crate) const KIND: Kind = Kind { name: "operator", draw: |_, _| None, parse };
+
+/// The other kinds that a run with an operator may have. The fleet can tell what each does to the data.
+pub(crate) const COMPANIONS: &str = "crash kill crash-prefix crash-torn crash-in-operation restart pause stall \
+                                     slow-disk isolate split bridge ring one-way half-open loss latency bandwidth";
 
 /// Each verb, its name, and the word before its second list.
 const VERBS: &[(Verb, &str, &str)] = &[

@@ -62,7 +62,8 @@ fn fault(links: Links, effect: Effect, lasts_us: u64) -> Box<dyn Fault> {
             if !matches!(effect, Effect::HalfOpen) {
                 world.network().mend(&Impairment::Link(from, to, effect));
             } else if world.network().half_closed(from, to) && world.is_up(from) {
-                world.machine(from).member.input(Input::Unreachable(to));
+                let peer = world.machine(to).member.id();
+                world.machine(from).member.input(Input::Unreachable(peer));
             }
         }
         if matches!(effect, Effect::Clog) {

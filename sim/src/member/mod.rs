@@ -233,6 +233,8 @@ pub enum Event {
 /// A member with its disk, which survives the end of the process.
 pub struct SimMember {
     id: u64,
+    /// That of its last boot.
+    pub(crate) cluster_id: u64,
     setup: Setup,
     limits: turns::Limits,
     failover: failover::Flags,
@@ -333,6 +335,7 @@ impl SimMember {
         assert!(setup.joins || (1..=setup.members).contains(&id), "member {id} is not of this cluster");
         SimMember {
             id,
+            cluster_id: 0,
             setup,
             disk: MemDisk::new(),
             limits: Default::default(),
@@ -407,19 +410,16 @@ impl SimMember {
 
     /// Starts the process, and returns the events of its boot.
     pub fn boot(&mut self) -> Result<Vec<Event>, String> {
-        self.try_boot().map_err(|error| error.to_string())
+        self.boot_with(&self.setup.boot_config(self.id), 0).map_err(|error| error.to_string())
     }
 
-    pub(crate) fn try_boot(&mut self) -> Result<Vec<Event>, boot::Error> {
-        self.boot_with(&self.setup.boot_config(self.id), 0)
-    }
-
+    /// The member takes the ID that its disk has.
     pub(crate) fn boot_with(&mut self, config: &boot::Config, unix_s: u64) -> Result<Vec<Event>, boot::Error> {
         assert!(self.process.is_none(), "member {} is running", self.id);
         let disk = Arc::new(self.disk.clone());
         let snapshots = Arc::new(Snapshots::new(disk.clone(), self.setup.store_options()));
         let mut booted = boot::boot_at(disk.clone(), disk, config, unix_s)?;
-        assert_eq!(booted.member_id, self.id, "the disk is this member's");
+        (self.id, self.cluster_id) = (booted.member_id, booted.cluster_id);
         if let Some(bytes) = self.setup.log_slack_bytes {
             booted.consensus.set_log_slack_bytes(bytes);
         }
@@ -679,6 +679,11 @@ impl SimMember {
     /// The index of the log's first entry, or of the next one if the log is empty.
     pub(crate) fn log_first(&self) -> u64 {
         self.process.as_ref().map_or(1, |process| process.log.wal().first_index())
+    }
+
+    /// The index of the log's last entry, whether it is durable or not.
+    pub(crate) fn log_end(&self) -> u64 {
+        self.process.as_ref().map_or(0, |process| process.log.wal().last_index())
     }
 
     /// The newest hard state in the log, whether it is durable or not.

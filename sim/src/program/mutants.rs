@@ -59,8 +59,8 @@ const SCRIPTED: [(Mutation, &str); 11] = [
 const IN_EPISODES: [(Mutation, &str); 2] =
     [(Mutation::DetourNeverTried, "relays"), (Mutation::RelayOverloadsLink, "narrow-relays")];
 const LOST_OBJECTS: &str = include_str!("../../scenarios/bucket-loses-objects.scenario");
-const DAMAGED_STAY: &str =
-    "members 3\nuntil 30s\ndefaults server\nknob spares 2\n7s operator damage-values 3,1\n9s operator retain 3,1\n";
+const DAMAGED_STAY: &str = "members 3\nuntil 30s\ndefaults server\nknob spares 2\nknob auto_repair 0\n\
+    7s operator damage-values 3,1\n9s operator retain 3,1\n";
 /// As in the gallery's scenario for etcd #8501.
 const LAST_WITHOUT_PRE_VOTE: &str = "members 3\nuntil 20s\nknob pre_vote 0 at 3\nload put every 100ms\n\
     expect gap below 9s\n1s isolate 3 for 7s\n6s knob pre_vote 1 at 3\n6.5s kill 3 for 200ms\n7.5s kill 1 for 12s\n";

@@ -106,6 +106,11 @@ impl What {
         }
     }
 
+    fn goes_with_operator(&self) -> bool {
+        let is_listed = |kind| fault::operator::COMPANIONS.split(' ').any(|listed| listed == kind);
+        self.is_operator() || matches!(self, What::Fault(fault) if fault.step().is_none() && is_listed(fault.kind()))
+    }
+
     fn is_operator(&self) -> bool {
         matches!(self, What::Fault(fault) if fault.kind() == fault::operator::KIND.name)
     }
@@ -177,9 +182,13 @@ impl Scenario {
         self.knobs.check()?;
         self.check_member_knobs()?;
         if has_operator(&self.knobs, &self.events)
-            && let Some(Event { what, .. }) = self.events.iter().find(|event| !event.what.is_operator())
+            && let Some(Event { what, .. }) = self.events.iter().find(|event| !event.what.goes_with_operator())
         {
-            return Err(format!("`{what}` cannot be in a run with an operator, which has only `operator` lines"));
+            let kinds = fault::operator::COMPANIONS;
+            return Err(format!(
+                "`{what}` cannot be in a run with an operator, which has only `operator` lines, and these faults with \
+                 a time and numbers: {kinds}"
+            ));
         }
         let (end_us, has_load) = (self.knobs.safety_ms * 1_000, self.has_load());
         let is_late = |event: &&Event| match event.what.step() {

@@ -2,8 +2,8 @@
 //!
 //! The world learns the membership from the reports of its members. When a member is added, the world starts that
 //! member's machine. When a member has applied its own removal, its process ends, as that of a real server does.
-//! Some removed members never learn of their removal. The world stops them when the last phase of the run begins,
-//! as an operator would.
+//! So it does when a peer tells it. The world stops a removed member that has learnt nothing when the last phase of the
+//! run begins, as an operator would.
 //!
 //! The fault budget, which refuses faults that no cluster could survive, needs all former configurations: a member
 //! that was down, or has lost unsynced entries, may still use the voters of an older configuration.
@@ -18,7 +18,6 @@ use lockstep_proto::raftpb::{ConfChange, Entry, EntryType};
 use prost::Message;
 
 use super::Simulation;
-use super::events::What;
 use super::site::{Failure, Site};
 use crate::check::Seen;
 use crate::facts::{Fact, RepairFact};
@@ -27,9 +26,7 @@ use crate::fault::change::{self, Change};
 use crate::machine::{Machine, Place};
 
 /// The delay before the machine of an added member starts, counted from the first report of the addition.
-const JOIN_US: u64 = 100_000;
-/// When a member has applied its own removal, its process ends after this time, as that of a real server does.
-const LEAVE_US: u64 = 1_000_000;
+pub(super) const JOIN_US: u64 = 100_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Cluster {
@@ -109,10 +106,10 @@ impl Site {
     pub(super) fn standing(&self) -> Standing {
         let newest = self.cluster.newest();
         let of = |place| self.machines.iter().filter(move |(_, m)| m.place == place).map(|(id, _)| *id);
-        // With `--auto-rejoin`, a member that has never run cannot start beside a damaged one.
+        // With `--auto-rejoin`, a member without entries cannot start beside a damaged one.
         let is_missing = |machine: &Machine| match machine.place {
             Place::Spare => false,
-            Place::Member => machine.needs.is_some() || self.knobs.auto_rejoin > 0 && machine.boot == 0,
+            Place::Member => machine.needs.is_some() || self.knobs.auto_rejoin > 0 && !machine.has_entries,
             Place::Awaited | Place::Gone | Place::Lost | Place::Wiped => true,
         };
         // `oldest` is the log index up to which the stores of all voters are durable. A configuration that was
@@ -175,24 +172,29 @@ impl Simulation {
         if let reconfigure::Change::Add { max_learners, .. } = &mut request {
             *max_learners = self.site.learner_limit(by);
         }
-        self.propose_change(by, change, &request);
+        self.propose_change(by, change, &request, false);
     }
 
     /// `request` has the details of `change`. Returns the id of the proposal.
-    pub(super) fn propose_change(&mut self, by: u64, change: Change, request: &reconfigure::Change) -> Option<u64> {
-        if let Err(error) = self.connections.check_change(&mut self.site, by, request) {
-            self.note_refusal(by, change, &error);
-            self.site.say(&format!("{by:x} refuses the change: {}", error.message()));
-            return None;
-        }
-        let expires = self.site.expires_at(by);
-        let id = self.site.machine(by).member.propose_conf_change(request.to_conf_change(), expires)?;
+    pub(super) fn propose_change(
+        &mut self,
+        by: u64,
+        change: Change,
+        request: &reconfigure::Change,
+        is_replica: bool,
+    ) -> Option<u64> {
+        let id = match self.site.propose(by, request, is_replica) {
+            Ok(id) => id,
+            Err(error) => {
+                self.note_refusal(by, change, &error);
+                return None;
+            }
+        };
         if let reconfigure::Change::Remove { id } = request {
             self.site.tell(by, Fact::RemovalProposed(*id));
         }
         self.site.cluster.open.push(Open { id, change, index: None });
         self.site.cluster.asked.insert((by, id), change);
-        self.site.wake(by);
         Some(id)
     }
 
@@ -222,10 +224,6 @@ impl Simulation {
         self.site.show(&Seen::Members { member: id, index, membership })?;
         self.site.machine(id).unaudited_members = Some((index, membership.clone()));
         self.site.wiped.members_shown(index, membership);
-        if membership.is_removed(id) {
-            let boot = self.site.boot_of(id);
-            self.site.after(LEAVE_US, id, boot, What::Leave);
-        }
         let newest = self.site.cluster.newest();
         let voters: BTreeSet<u64> = membership.voters().map(|member| member.id).collect();
         let learners: BTreeSet<u64> = membership.learners().map(|member| member.id).collect();
@@ -253,7 +251,8 @@ impl Simulation {
 
     /// Stops a machine for good. `place` says whether its member was removed or the machine was lost.
     pub(super) fn retire(&mut self, id: u64, place: Place, why: &str) {
-        self.site.machine(id).patient = None;
+        let machine = self.site.machine(id);
+        (machine.patient, machine.callers) = (None, None);
         if place != Place::Wiped {
             self.site.tell(id, Fact::Repair(RepairFact::GivenUp));
         }

@@ -31,9 +31,9 @@ pub(super) fn draw_request(
     timeline.operations.len() - 1
 }
 
-pub(super) fn draw_role(site: &mut Site, status: Status) {
+pub(super) fn draw_role(site: &mut Site, member: u64, status: Status) {
     let Some(timeline) = &mut site.timeline else { return };
-    let machine = site.machines.get_mut(&status.id).expect("a member of this world");
+    let machine = site.machines.get_mut(&member).expect("a member of this world");
     let shown = Some((status.role, status.term, status.commit));
     if machine.shown == shown {
         return;
@@ -41,7 +41,7 @@ pub(super) fn draw_role(site: &mut Site, status: Status) {
     machine.shown = shown;
     timeline.roles.push(timeline::RoleChange {
         at_us: site.now_us,
-        member: status.id,
+        member,
         role: notation::role(status.role),
         term: status.term,
         commit: status.commit,

@@ -298,6 +298,7 @@ pub(crate) const OPERATORS: Subject = Subject {
     quiet_ms: 0,
     knobs: &[
         ("auto_rejoin", &[0, 1, 1, 1]),
+        ("auto_repair", &[0, 1, 1, 1]),
         ("strict_reconfig", &[0, 1]),
         ("spares", &[4]),
         ("request_timeout_ms", &[2_000]),

@@ -65,14 +65,17 @@ pub(super) enum What {
     Job(jobs::Step),
     Archive(archive::Step),
     Chore(repair::Chore),
-    /// The member stops, because it has applied its own removal.
+    /// The member stops, because it was removed.
     Leave,
+    /// The member stops for this reason.
+    Exit(String),
     /// A pause of the member's process is over.
     Resume,
     /// A planned power cut happens now if the disk operation for which it was planned has not happened.
     Fuse,
     // Events of a member that may be down.
     Start,
+    EndListening,
     // Events of clients.
     Ask {
         client: u64,
@@ -122,13 +125,12 @@ pub(super) enum What {
     BucketArrival(Box<archive::Arrival>),
     ShowBucket,
     OperatorPoll,
-    FleetRound,
     Flood {
         round: u64,
     },
     Replace(wiped::Replacement),
     Repair(repair::Step),
-    PollConnections,
+    TryChanges,
     Direct,
     FirstElection,
     DrawFault,

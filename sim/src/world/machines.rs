@@ -14,15 +14,14 @@ use lockstep_proto::raftpb::{Message, MessageType};
 use prost::Message as _;
 
 use super::events::{Class, Happening, What};
-use super::process::{self, OPERATOR_US};
+use super::fleet::Deed;
+use super::process::{self, OPERATOR_US, REFUSED};
 use super::site::{Failure, Phase, Site};
 use super::{Simulation, audit, drawing, relays, transport, v2};
 use crate::check::Seen;
 use crate::choices::{Point, Stage};
-use crate::disk::Loss;
-use crate::facts::{BUG, Fact};
+use crate::facts::Fact;
 use crate::knobs::BEAT_US;
-use crate::machine::Place;
 use crate::member::Event;
 use crate::notation;
 use crate::words::print_time;
@@ -36,6 +35,9 @@ impl Simulation {
         let now_us = self.site.now_us;
         if let What::Start = what {
             return self.start(id);
+        }
+        if let What::EndListening = what {
+            return self.end_listening(id);
         }
         if let What::Resume = what {
             process::resume(&mut self.site, id);
@@ -65,22 +67,26 @@ impl Simulation {
                 self.times.tick(&self.site, id);
                 relays::audit(&mut self.site, id, !effects.is_empty())?;
                 effects.into_iter().for_each(|effect| drop(self.carry_out(id, effect)));
+                self.dial_peers(id);
+                self.skip_revisions(id);
+                self.observe(id, Deed::Ticks);
                 Vec::new()
             }
-            What::Arrive(message, number) => {
+            What::Arrive(mut message, number) => {
                 let (from, to, kind) = (message.from(), message.to(), notation::kind(&message));
+                self.site.off_wire(&mut message);
                 // Boot 0 marks a message that outlives its connection ([`Arrival::outlives`]). It arrives even if
                 // its link is cut.
                 if self.site.network.is_cut(from, to) && boot != 0 {
                     self.site.trace.line(now_us, format_args!("{from:x}->{to:x} #{number} lost on its way"));
                     // TCP loses a message only together with its connection.
                     if message.r#type() == MessageType::MsgProp {
-                        self.site.machine(from).member.input(Input::Unreachable(to));
+                        self.site.machine(from).member.input(Input::Unreachable(message.to()));
                     }
                 } else {
                     self.site.trace.line(now_us, format_args!("{from:x}->{to:x} #{number} arrives, {kind}"));
                     drawing::draw_arrival(&mut self.site, (from, to), number);
-                    self.arrive(id, message)?;
+                    self.arrive(id, message);
                 }
                 // A received snapshot is written to disk immediately. If the power fails during this write, the
                 // member's events report the end of its process.
@@ -89,7 +95,7 @@ impl Simulation {
             }
             What::TransferEnds(message) => {
                 if let Some(message) = transport::end_transfer(&mut self.site, message) {
-                    self.guards.receive(&mut self.site, id, message).or_else(|stop| self.guard_stops(id, stop))?;
+                    self.receive(id, message);
                 }
                 self.site.machine(id).member.take_events()
             }
@@ -99,7 +105,8 @@ impl Simulation {
             }
             What::Refused(peer) => {
                 if !self.site.is_running(peer) && self.site.network.is_open(id, peer) {
-                    self.site.machine(id).member.find_gone(peer);
+                    let gone = self.site.id_at(peer);
+                    self.site.machine(id).member.find_gone(gone);
                 }
                 Vec::new()
             }
@@ -107,7 +114,7 @@ impl Simulation {
                 let (wanted, events) =
                     (machine.member.receive_part_of_snapshot(&message), machine.member.take_events());
                 if let Some(from) = wanted {
-                    self.site.machine(message.from()).member.resume_snapshot(id, from);
+                    self.site.machine(self.site.home_of(message.from())).member.resume_snapshot(message.to(), from);
                 }
                 events
             }
@@ -137,7 +144,8 @@ impl Simulation {
                 self.site.machine(id).member.watch_taken(stream, charge)
             }
             What::Guard(step) => {
-                return self.guards.guard_step(&mut self.site, id, step).or_else(|stop| self.guard_stops(id, stop));
+                self.guard_step(id, step);
+                self.site.machine(id).member.take_events()
             }
             What::LeaseCall { call, step } => {
                 return self.lease_calls.call_step(&mut self.site, &mut self.clients, call, step);
@@ -167,11 +175,8 @@ impl Simulation {
             What::FinishLog => machine.member.finish_log(),
             // Waking the member checks its timer.
             What::StoreCommitDue => Vec::new(),
-            What::Leave => {
-                self.site.say(&format!("{id:x} was removed, and stops"));
-                self.retire(id, Place::Gone, "removed");
-                return Ok(());
-            }
+            What::Leave => return self.leave(id),
+            What::Exit(reason) => return self.exit(id, &format!("stops: {reason}"), Some(REFUSED)),
             What::Fuse => {
                 if let Some((loss, down_us)) = machine.fuse.take() {
                     self.crash(id, loss, down_us);
@@ -185,34 +190,35 @@ impl Simulation {
         Ok(())
     }
 
-    fn arrive(&mut self, id: u64, hop: Box<Message>) -> Result<(), Failure> {
-        let now = self.site.clock_of(id);
+    fn arrive(&mut self, id: u64, hop: Box<Message>) -> Option<()> {
+        let (now, from) = (self.site.clock_of(id), hop.from());
+        self.admits(id, from).then_some(())?;
         let member = &mut self.site.machine(id).member;
         let message = match Envelope::read(&hop) {
             Some(envelope) => {
-                member.open_envelope(now, hop.from(), envelope).and_then(|effect| self.carry_out(id, effect))
+                let effect = member.open_envelope(now, from, envelope)?;
+                self.carry_out(id, effect).filter(|message| self.admits(id, message.from()))?
             }
             None => {
-                member.relay().into_iter().for_each(|relay| relay.heard(hop.from()));
-                Some(hop)
+                member.relay().into_iter().for_each(|relay| relay.heard(from));
+                hop
             }
         };
-        let Some(message) = message else { return Ok(()) };
         if self.site.knobs.transfer_most_ms > 0 && message.r#type() == MessageType::MsgSnap {
             transport::begin_transfer(&mut self.site, message);
-            return Ok(());
+            return None;
         }
-        self.guards.receive(&mut self.site, id, message).or_else(|stop| self.guard_stops(id, stop))
+        self.receive(id, message)
     }
 
     /// Does what the relay of a member asks for. Returns the message that has arrived for that member.
     fn carry_out(&mut self, id: u64, effect: Effect) -> Option<Box<Message>> {
         match effect {
             Effect::Deliver(bytes) => return Some(Box::new(Message::decode(bytes).expect("a member has encoded it"))),
-            Effect::Send(hop) => drop(transport::send_hop(&mut self.site, &hop)),
+            Effect::Send(hop) => drop(transport::send_hop(&mut self.site, id, &hop)),
             Effect::Routed { peer, via } => {
-                let way = via.map_or("directly".to_owned(), |via| format!("through {via:x}"));
-                self.site.say(&format!("{id:x} sends to {peer:x} {way}"));
+                let way = via.map_or("directly".to_owned(), |via| format!("through {:x}", self.site.home_of(via)));
+                self.site.say(&format!("{id:x} sends to {:x} {way}", self.site.home_of(peer)));
                 self.site.machine(id).member.input(Input::Unreachable(peer));
                 self.lease_calls.rerouted(&mut self.site, id, peer);
             }
@@ -244,7 +250,7 @@ impl Simulation {
                         self.site.show(&Seen::Clocks(&[(id, now)]))?;
                     }
                     self.site.show(&Seen::Stepped { status: &status, voters: &voters })?;
-                    drawing::draw_role(&mut self.site, status);
+                    drawing::draw_role(&mut self.site, id, status);
                     self.lease_calls.leader_known(&mut self.site, id, status.leader);
                 }
                 events
@@ -318,14 +324,17 @@ impl Simulation {
         let now_us = self.site.now_us;
         self.site.tell_facts(id);
         for event in events {
+            let Some(event) = self.pass_fleet(id, event) else { continue };
             match event {
-                Event::Send(message) => transport::send(&mut self.site, message),
+                Event::Send(message) => transport::send(&mut self.site, id, message),
                 Event::Persist(persist) => {
                     self.site.show(&Seen::Persist { member: id, persist: &persist })?;
                     let persist = self.site.trace.words(|| notation::persist(&persist));
                     self.site.trace.line(now_us, format_args!("{id:x} Persist {persist}"));
                 }
                 Event::Synced(number) => {
+                    let machine = self.site.machine(id);
+                    machine.has_entries = machine.has_entries || machine.member.log_end() > 0;
                     self.site.show(&Seen::Synced { member: id, number })?;
                     self.site.trace.line(now_us, format_args!("{id:x} Synced #{number}"));
                 }
@@ -362,9 +371,9 @@ impl Simulation {
                 Event::LeaseChanged => self.lease_calls.lease_news(&mut self.site, id),
                 Event::V2(notice) => self.v2_watches.v2_noticed(&mut self.site, id, notice),
                 Event::SnapshotEnded { sender, ok } => {
+                    let sender = self.site.home_of(sender);
                     self.site.trace.line(now_us, format_args!("{id:x} snapshot of {sender:x} {}", took(ok)));
-                    let (boot, wait_us) = (self.site.boot_of(sender), self.site.knobs.delay_us);
-                    self.site.after(wait_us, sender, boot, What::SnapshotSent { to: id, ok });
+                    transport::end_snapshot(&mut self.site, sender, id, ok);
                 }
                 Event::Installed(index) => {
                     self.site.tell(id, Fact::Installed);
@@ -373,7 +382,12 @@ impl Simulation {
                     self.site.trace.line(now_us, format_args!("{id:x} Installed:{index}"));
                     v2::show_v2_tree(&mut self.site, id)?;
                 }
-                Event::Members { index, membership } => self.members_shown(id, index, &membership)?,
+                Event::Members { index, membership } => {
+                    self.members_changed(id, &membership);
+                    if !self.site.is_operated() {
+                        self.members_shown(id, index, &membership)?;
+                    }
+                }
                 Event::Applied { index } => {
                     self.site.cluster.applied(index);
                     self.site.trace.line(now_us, format_args!("{id:x} Applied:{index}"));
@@ -385,10 +399,7 @@ impl Simulation {
                     self.reply(id, request, &result)?;
                     self.repairs.request_ended(&mut self.site, id, request, result.is_ok());
                     match &result {
-                        Ok(_) => self
-                            .guards
-                            .guard_applied(&mut self.site, id, request)
-                            .or_else(|stop| self.guard_stops(id, stop))?,
+                        Ok(_) => _ = self.guard_applied(id, request),
                         Err(error) => self.request_failed(id, request, error),
                     }
                 }
@@ -417,16 +428,11 @@ impl Simulation {
                     if cause.is_some_and(|cause| self.note_damage(id, cause, &reason)) {
                         self.site.start_after(id, OPERATOR_US);
                     }
-                    let machine = self.site.machine(id);
-                    if !machine.member.disk().crashed() || reason.contains(BUG) {
-                        return self.ends_itself(id, format!("stops: {reason}"), "a member stops");
-                    }
-                    let (loss, down_us) = machine.fuse.take().unwrap_or((Loss::Everything, OPERATOR_US));
-                    self.crash(id, loss, down_us);
-                    return Ok(());
+                    return self.exit(id, &format!("stops: {reason}"), Some("a member stops"));
                 }
             }
         }
+        self.observe(id, Deed::HasWorked);
         Ok(())
     }
 
@@ -434,7 +440,7 @@ impl Simulation {
     fn made(&mut self, view: &View) -> Result<(), Failure> {
         // Revisions below the compacted revision may be deleted already, and are skipped.
         let from = (self.made + 1).max(view.compact_rev());
-        if view.rev() < from {
+        if view.rev() < from || self.site.is_operated() {
             return Ok(());
         }
         let rows = match view.rows(Revision { main: from, sub: 0 }, usize::MAX) {

@@ -20,7 +20,8 @@
 //! lines of a [`Scenario`]; a run from a scenario is determined by its text. What members and clients do is shown
 //! to all checkers, as a [`Seen`].
 //!
-//! In a run with the fault `operator`, the `fleet` takes the place of members, clients, phases and checkers.
+//! All runs have the same machines: `start`, `peers`, `guard`, `repair` and `process` are their life. In a run with the
+//! fault `operator`, the `fleet` takes the place of clients, phases and checkers, and IDs come from flags (`naming`).
 
 mod archive;
 mod audit;
@@ -39,7 +40,9 @@ mod jobs;
 mod leases;
 mod locks;
 mod machines;
+mod naming;
 mod operator;
+mod peers;
 mod plot;
 mod process;
 mod reconfigure;
@@ -51,6 +54,8 @@ mod salvage;
 mod schedule;
 mod site;
 mod stalls;
+mod start;
+mod surveys;
 mod swarm;
 mod target;
 mod times;
@@ -71,12 +76,11 @@ use self::cluster::Cluster;
 pub(crate) use self::episode::{OPERATORS, SUBJECTS, Subject};
 use self::events::{Happening, What};
 use self::fleet::Fleet;
-use self::guard::Guards;
 use self::health::Monitor;
 use self::jobs::Jobs;
 use self::leases::LeaseCalls;
 use self::locks::LockCalls;
-use self::reconfigure::Connections;
+use self::naming::Naming;
 use self::repair::Repairs;
 use self::schedule::FaultSchedule;
 use self::site::{Counted, Failure, Phase, Site};
@@ -94,6 +98,7 @@ pub use crate::fault::World;
 use crate::fault::{self, wipe};
 use crate::knobs::Knobs;
 use crate::limits::Met;
+use crate::machine::Harm;
 pub use crate::machine::Machine;
 use crate::network::Network;
 use crate::profiler;
@@ -153,8 +158,6 @@ pub(crate) struct Simulation {
     expect: Expect,
     head: Vec<String>,
     dice: ElectionDice,
-    guards: Guards,
-    connections: Connections,
     clients: Clients,
     watches: Watches,
     v2_watches: V2Watches,
@@ -184,7 +187,9 @@ impl Simulation {
         let (seed, knobs, scenario) = match script {
             Script::Seed { seed, mut knobs } if knobs.faults.contains(fault::operator::KIND.name) => {
                 acts = fleet::plots::draw(seed, &mut knobs);
-                acts.retain(|_| !options.without.contains(fault::operator::KIND.name));
+                acts.retain(
+                    |act| !matches!(&act.what, scenario::What::Fault(it) if options.without.contains(it.kind())),
+                );
                 (Some(seed), knobs, None)
             }
             Script::Seed { seed, mut knobs } => {
@@ -207,12 +212,14 @@ impl Simulation {
         let dice = ElectionDice::with_replay_seed(timeouts, knobs.scenario_seed());
         let has_load = scenario.as_ref().is_some_and(Scenario::has_load);
         let loosest = scenario.as_ref().map_or_else(|| knobs.clone(), Scenario::loosest_knobs);
-        let machine = |id| (id, Machine::new(id, &knobs, &dice));
-        let machines = (1..=knobs.machines()).map(machine).collect();
         let (expect, head, lines) = match scenario {
             Some(s) => (s.expect, s.head, s.events),
             None => (Expect::Pass, Vec::new(), acts),
         };
+        let is_operated = scenario::has_operator(&knobs, &lines);
+        let harm = Harm { store: is_operated, log: is_operated };
+        let machine = |id| (id, Machine { is_operated, harm, ..Machine::new(id, &knobs, &dice) });
+        let machines = (1..=knobs.machines()).map(machine).collect();
         // The marks and the mutation are thread-local. Marks of an earlier run on this thread are dropped.
         marks::take();
         Mutation::set(knobs.mutation);
@@ -227,9 +234,9 @@ impl Simulation {
             let kinds = [wipe::KIND.name, fault::change::REPLICA.name];
             matches!(example.as_ref().unwrap_or(&line.what), scenario::What::Fault(f) if kinds.contains(&f.kind()))
         };
-        let guards = Guards::new(
-            knobs.publish + knobs.strict_reconfig + knobs.auto_rejoin > 0 || lines.iter().any(needs_guards),
-        );
+        let has_guards = knobs.publish + knobs.strict_reconfig + knobs.auto_rejoin > 0
+            || is_operated
+            || lines.iter().any(needs_guards);
         let end_us = (knobs.safety_ms + knobs.core_ms + knobs.rest_ms) * 1_000;
         let site = Site {
             now_us: 0,
@@ -240,6 +247,9 @@ impl Simulation {
             events: BTreeMap::new(),
             choices,
             machines,
+            peerings: BTreeMap::new(),
+            naming: if is_operated { Naming::by_flags(&knobs) } else { Naming::Numbers },
+            has_guards,
             cluster: Cluster::new(knobs.members),
             wiped: Wiped::default(),
             network: if seed.is_some() || is_redrawn { Network::new() } else { Network::for_replay(knobs.replay_seed) },
@@ -264,8 +274,6 @@ impl Simulation {
             expect,
             head,
             dice,
-            guards,
-            connections: Connections::default(),
             clients: Clients::new(&site.knobs, seed, plugins.kinds.workloads),
             watches: Watches::default(),
             v2_watches: V2Watches::default(),
@@ -276,7 +284,7 @@ impl Simulation {
             repairs: Repairs::default(),
             times: Times::default(),
             backup: salvage::Backup::default(),
-            fleet: scenario::has_operator(&site.knobs, &lines).then(|| Fleet::new(&site)),
+            fleet: is_operated.then(|| Fleet::new(&site)),
             made: 1,
             schedule: FaultSchedule::new(seed),
             traps: Traps::default(),
@@ -314,11 +322,13 @@ impl Simulation {
         let member = happening.member;
         self.guarded(|world| {
             world.happen(happening)?;
-            if world.fleet.is_some() {
-                return Ok(());
+            while !world.site.unhandled.is_empty() {
+                for (id, event) in std::mem::take(&mut world.site.unhandled) {
+                    world.happened(id, vec![event])?;
+                }
             }
-            for (id, event) in std::mem::take(&mut world.site.unhandled) {
-                world.happened(id, vec![event])?;
+            if let Some(fleet) = &mut world.fleet {
+                return fleet.verdict(&mut world.site);
             }
             audit::power_cut(&world.site, member)?;
             world.backup.take(&world.site, member);
@@ -391,7 +401,7 @@ impl Simulation {
 
     fn begin(&mut self, lines: Vec<scenario::Event>) {
         match self.fleet {
-            Some(_) => self.site.after(0, 0, 0, What::FleetRound),
+            Some(_) => (1..=self.site.knobs.members).for_each(|id| self.site.after(0, id, 0, What::Start)),
             None => self.begin_cluster(),
         }
         for line in lines {
@@ -418,7 +428,7 @@ impl Simulation {
         self.guarded(|world| world.archives.show_bucket(&mut world.site));
         operator::operator_begins(&mut self.site);
         flood::plan_flood(&mut self.site, 0);
-        self.connections.poll_connections(&mut self.site);
+        self.site.try_changes();
         if let Some(seed) = self.seed {
             self.traps.draw_from(seed);
             let Knobs { fork1_us, fork2_us, fork3_us, .. } = self.site.knobs;
@@ -453,11 +463,10 @@ impl Simulation {
             What::BucketArrival(arrival) => self.archives.bucket_arrival(site, *arrival)?,
             What::ShowBucket => self.archives.show_bucket(site)?,
             What::OperatorPoll => operator::operator_poll(site)?,
-            What::FleetRound => self.fleet.as_mut().expect("it has rounds").round(site)?,
             What::Flood { round } => flood::flood(site, round),
             What::Replace(work) => self.replace(work),
             What::Repair(step) => self.repair_step(step)?,
-            What::PollConnections => self.connections.poll_connections(site),
+            What::TryChanges => site.try_changes(),
             What::Direct => self.direct()?,
             What::FirstElection => directed::hasten_first_election(site),
             What::DrawFault => self.draw_fault()?,
@@ -491,7 +500,8 @@ impl Simulation {
 
     fn check_the_end(&mut self) -> Result<(), Failure> {
         if let Some(fleet) = &mut self.fleet {
-            return fleet.check_the_end(&mut self.site);
+            fleet.at(&mut self.site).check_the_end();
+            return fleet.verdict(&mut self.site);
         }
         self.times.ask(&mut self.site);
         self.site.show(&Seen::Within { member: 0, fact: &Fact::RestIsOver })?;

@@ -1,13 +1,16 @@
-//! The life of a member's process: its starts, its ends, and the power cuts that are planned for it.
+//! The ends of a member's process, the power cuts that are planned for it, and its supervisor.
+
+use lockstep_core::member::life_cycle::{old_copy_reason, record_stop};
+use lockstep_core::member::repair::Cause;
 
 use super::events::What;
+use super::fleet::Deed;
 use super::site::{Failure, Site};
-use super::{Simulation, drawing, guard, transport, v2};
+use super::{Simulation, drawing, transport};
 use crate::check::Seen;
 use crate::choices::Point;
 use crate::disk::Loss;
 use crate::facts::{BUG, Fact};
-use crate::knobs::BEAT_US;
 use crate::machine::Place;
 use crate::words::print_time;
 
@@ -16,12 +19,16 @@ use crate::words::print_time;
 const FUSE_US: u64 = 300_000;
 /// The delay before a stopped process is started again, once no fault keeps it down any more.
 pub(super) const OPERATOR_US: u64 = 100_000;
+/// The same in a run with an operator, whose members may refuse to start for a long time.
+const RESTART_US: u64 = 1_000_000;
+
+pub(super) const NO_START: &str = "a member does not start";
+pub(super) const REFUSED: &str = "a member that has its data is refused";
 
 impl Simulation {
     /// The power fails now, and is back after `down_us`. If nothing is lost, only the process was killed.
     pub(super) fn crash(&mut self, id: u64, loss: Loss, down_us: u64) {
         self.site.say(&format!("{id:x} crashes, {}, back in {}", loss_name(loss), print_time(down_us)));
-        self.site.machine(id).patient = None;
         let machine = self.site.machines.get_mut(&id).expect("a member of this world");
         machine.crashes += 1;
         machine.fuse = None;
@@ -49,124 +56,80 @@ impl Simulation {
         self.site.start_after(id, down_us);
     }
 
-    pub(super) fn start(&mut self, id: u64) -> Result<(), Failure> {
-        self.site.machine(id).starting = false;
-        if self.site.must_stay_down(id) || !matches!(self.site.machines[&id].place, Place::Member | Place::Wiped) {
-            return Ok(());
-        }
-        if self.site.machines[&id].has_process() || !self.prepare_boot(id) {
-            return Ok(());
-        }
-        self.boot_member(id)
+    /// Kills the process of a machine, if it has one. The supervisor starts the next one after its pause.
+    pub(super) fn kill(&mut self, id: u64, why: &str) {
+        self.end_process(id, why);
+        self.site.restart_after(id, RESTART_US);
     }
 
-    pub(super) fn boot_member(&mut self, id: u64) -> Result<(), Failure> {
-        let now_us = self.site.now_us;
-        let machine = self.site.machines.get_mut(&id).expect("a member of this world");
-        machine.member.set_clock(machine.clock.now(now_us));
-        for (path, offset, mask) in machine.harmless.drain(..) {
-            machine.member.disk().repair_bits(&path, offset, mask);
+    /// The member has applied its removal, or believes a peer that reports it.
+    pub(super) fn leave(&mut self, id: u64) -> Result<(), Failure> {
+        let (site, files) = (&self.site, self.site.files_of(id));
+        let running = site.running(id).expect("it has an event");
+        let (local, membership) = (running.local, running.membership());
+        let heard = Vec::from_iter(membership.members().map(|peer| site.hear(id, &peer.peer_urls[0])));
+        let reason = old_copy_reason(local, membership, running.border.is_awaited(), &heard);
+        if running.is_left_out {
+            let _ = files.set_left_out();
+        } else if let Some(reason) = reason.filter(|_| site.repair_flags().auto_rejoin) {
+            let _ = record_stop(site.repair_flags(), &files, Cause::OldCopy(None), reason);
         }
-        if self.site.knobs.audit_seed > 0 {
-            machine.member.disk().sample_syncs(self.site.knobs.audit_seed << 8 | id);
+        if site.is_operated() || site.was_wiped(id) || site.cluster.belongs(id) {
+            return self.exit(id, "stops: it was removed", Some(REFUSED));
         }
-        let booted = machine.member.try_boot();
-        let is_cut = machine.member.disk().crashed();
-        if let Err(error) = &booted
-            && !is_cut
-            && self.repair_after(id, error)
-        {
+        self.site.say(&format!("{id:x} was removed, and stops"));
+        self.retire(id, Place::Gone, "removed");
+        Ok(())
+    }
+
+    /// The process ends by its own decision, or because the power has failed. `objection` is the rule that this breaks,
+    /// unless a fault or an operator is the cause.
+    pub(super) fn exit(&mut self, id: u64, reason: &str, objection: Option<&'static str>) -> Result<(), Failure> {
+        let fail = |place| Err(Failure { checker: "process", place, story: format!("member {id} {reason}") });
+        let (has_booted, is_wiped) = (self.site.peerings.contains_key(&id), self.site.was_wiped(id));
+        if reason.contains(BUG) {
+            return fail(objection.unwrap_or(NO_START));
+        }
+        if self.site.machines[&id].member.disk().crashed() {
+            if !has_booted {
+                self.site.say(&format!("{id:x} dies starting"));
+            }
+            let (loss, down_us) = self.site.machine(id).fuse.take().unwrap_or((Loss::Everything, OPERATOR_US));
+            self.crash(id, loss, down_us);
             return Ok(());
         }
-        match booted.map_err(|error| error.to_string()) {
-            Ok(events) => {
-                match self.guards.guard_boot(&mut self.site, id) {
-                    Ok(true) => {}
-                    Ok(false) => return Ok(()),
-                    Err(stop) => return self.guard_stops(id, stop),
-                }
-                let machine = self.site.machine(id);
-                (machine.boot, machine.excused_beats) = (machine.boot + 1, 0);
-                machine.due = Default::default();
-                machine.installing = false;
-                machine.paused_until_us = 0;
-                (machine.shown, machine.unaudited_members) = (None, None);
-                let boot = machine.boot;
-                let line = self.site.trace.line(now_us, format_args!("{id:x} starts, life {boot}"));
-                drawing::draw_life(&mut self.site, id, line);
-                let member = &self.site.machines[&id].member;
-                let log = match member.log_entries() {
-                    Ok(log) => log,
-                    Err(error) => {
-                        self.site.machine(id).member.kill();
-                        return self.ends_itself(
-                            id,
-                            format!("cannot read its log back: {error}"),
-                            "a log is unreadable",
-                        );
-                    }
-                };
-                let (view, hard_state) = (member.view().expect("it runs"), member.log_hard_state().unwrap_or_default());
-                let first = member.log_first();
-                self.site.machine(id).stored = view.applied_index();
-                self.site.tell_facts(id);
-                self.site.show(&Seen::Booted { member: id, first, log: &log, hard_state, view: &view })?;
-                v2::show_v2_tree(&mut self.site, id)?;
-                self.times.boot(&self.site, id);
-                self.jobs.start_jobs(&mut self.site, id);
-                self.archives.start_archiver(&mut self.site, id);
-                self.start_chores(id);
-                self.happened(id, events)?;
-                let point = Point::FirstTick { member: id, boot };
-                let tick_us =
-                    self.site.choices.choose(point, |random| random.below(self.site.knobs.heartbeat_ms * 1_000));
-                self.site.after(tick_us, id, boot, What::Tick);
-                self.site.after(tick_us + BEAT_US / 2, id, boot, What::Beat);
-                self.site.wake(id);
-                Ok(())
-            }
-            Err(reason) if reason.contains(BUG) => self.ends_itself(id, reason, "a member does not start"),
-            Err(_) if is_cut => {
-                self.site.trace.line(now_us, format_args!("{id:x} dies starting"));
-                let (loss, down_us) = self.site.machine(id).fuse.take().unwrap_or((Loss::Everything, OPERATOR_US));
-                self.crash(id, loss, down_us);
-                Ok(())
-            }
-            Err(reason) if !self.site.cluster.belongs(id) => {
-                self.site.say(&format!("{id:x} does not start: {reason}"));
-                self.retire(id, Place::Gone, "removed");
-                Ok(())
-            }
-            Err(reason) => self.ends_itself(id, format!("does not start: {reason}"), "a member does not start"),
-        }
-    }
-
-    pub(super) fn guard_stops(&mut self, id: u64, guard::Stop(reason): guard::Stop) -> Result<(), Failure> {
-        self.site.machine(id).member.kill();
-        self.ends_itself(id, reason, "a member that has its data is refused")
-    }
-
-    pub(super) fn ends_itself(&mut self, id: u64, reason: String, place: &'static str) -> Result<(), Failure> {
-        self.site.say(&format!("{id:x} {reason}"));
+        self.site.report(id, reason);
+        self.observe(id, Deed::Exits(reason));
+        self.end_process(id, reason);
         let machine = &self.site.machines[&id];
-        let (may_fail, is_mended) = (machine.may_fail() && !reason.contains(BUG), machine.damaged == 0);
-        self.ended(id, &reason);
-        transport::hang_up(&mut self.site, id);
-        if self.site.was_wiped(id) && !reason.contains(BUG) {
-            self.take_out(id);
-            return Ok(());
-        }
-        if !may_fail {
-            return Err(Failure { checker: "process", place, story: format!("member {id} {reason}") });
-        }
-        if is_mended {
-            self.site.start_after(id, OPERATOR_US);
+        match objection {
+            _ if self.site.is_operated() => self.site.restart_after(id, RESTART_US),
+            Some(_) if is_wiped => self.take_out(id),
+            _ if !has_booted && !is_wiped && !self.site.cluster.belongs(id) => self.retire(id, Place::Gone, "removed"),
+            Some(place) if !machine.may_fail() => return fail(place),
+            // The end of the fault starts it.
+            Some(_) if machine.damaged > 0 => {}
+            _ => self.site.start_after(id, OPERATOR_US),
         }
         Ok(())
     }
 
+    /// Only the end of a process that has booted is an event for checkers and peers.
+    fn end_process(&mut self, id: u64, why: &str) {
+        let machine = self.site.machine(id);
+        machine.member.kill();
+        (machine.patient, machine.callers) = (None, None);
+        why.clone_into(&mut machine.ended_by);
+        if self.site.peerings.contains_key(&id) {
+            self.ended(id, why);
+            transport::hang_up(&mut self.site, id);
+        }
+    }
+
     pub(super) fn ended(&mut self, id: u64, why: &str) {
-        self.site.machine(id).patient = None;
+        let machine = self.site.machine(id);
+        (machine.patient, machine.callers) = (None, None);
+        self.site.peerings.remove(&id);
         why.clone_into(&mut self.site.machine(id).ended_by);
         drawing::draw_death(&mut self.site, id, why);
         let shown = self.site.show(&Seen::Ended { member: id });
@@ -176,6 +139,23 @@ impl Simulation {
         self.lease_calls.drop_lease_calls(&mut self.site, id);
         self.lock_calls.drop_lock_calls(&mut self.site, &mut self.clients, id);
         self.v2_watches.drop_v2_watches(id);
+    }
+}
+
+impl Site {
+    /// Like [`Site::start_after`], but replaces a start that is planned.
+    pub(super) fn restart_after(&mut self, id: u64, wait_us: u64) {
+        self.events.retain(|_, it| it.member != id || !matches!(it.what, What::Start));
+        self.machine(id).starting = false;
+        self.start_after(id, wait_us);
+    }
+
+    /// Says what has become of the process, unless that is no news.
+    pub(super) fn report(&mut self, id: u64, state: &str) {
+        if self.machines[&id].trouble != state {
+            self.say(&format!("{id:x} {state}"));
+            state.clone_into(&mut self.machine(id).trouble);
+        }
     }
 }
 

@@ -1,11 +1,8 @@
-//! Collects the facts for the core's [`Checks`] before a membership change, in runs with the knob `strict_reconfig`.
-//!
-//! Two members are connected while both run and neither link between them is cut. The connections are polled.
-
-use std::collections::BTreeMap;
+//! Proposes changes of the membership. With the knob `strict_reconfig`, the core's [`Checks`] come first.
 
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::reconfigure::{Change, Checks, Readiness};
+use lockstep_core::member::membership::replica;
 
 use super::events::What;
 use super::site::Site;
@@ -14,43 +11,74 @@ use crate::fault::change;
 
 const POLL_US: u64 = 100_000;
 
-/// For each ordered pair of connected members: the boots that are connected, and since when they are.
-#[derive(Default)]
-pub(super) struct Connections {
-    pairs: BTreeMap<(u64, u64), ((u64, u64), u64)>,
-}
+impl Site {
+    /// Returns the ID of the request.
+    pub(super) fn propose(&mut self, by: u64, change: &Change, is_replica: bool) -> Result<u64, EtcdError> {
+        if self.knobs.strict_reconfig > 0
+            && let Err(error) = self.judge_change(by, change)
+        {
+            self.say(&format!("{by:x} refuses the change: {}", error.message()));
+            return Err(error);
+        }
+        let (mut entry, expires) = (change.to_conf_change(), self.expires_at(by));
+        if is_replica && matches!(change, Change::Add { .. }) {
+            replica::mark(&mut entry);
+        }
+        self.say(&format!("{by:x} proposes {:?} {:x}", entry.r#type(), entry.node_id()));
+        let request = self.machine(by).member.propose_conf_change(entry, expires).ok_or(EtcdError::Timeout)?;
+        self.wake(by);
+        Ok(request)
+    }
 
-impl Connections {
-    pub(super) fn poll_connections(&mut self, site: &mut Site) {
+    /// The machine of this learner's leader, if that would promote it now.
+    pub(super) fn promoter(&self, at: u64) -> Option<u64> {
+        let (id, by) = self.running(at).map(|it| (it.local.member_id, self.home_of(it.status().leader)))?;
+        let progress = self.reach(at, by).filter(|leader| leader.streams.contains_key(&id))?.member.progress(id);
+        (self.checks(by)?.readiness(id, progress, u64::MAX) == Readiness::Ready).then_some(by)
+    }
+
+    /// Has members judge changes that are never proposed. Real changes are too rare to meet each state.
+    pub(super) fn try_changes(&mut self) {
+        use change::What::{Add, Learner, Promote, Remove};
         // Strict runs refuse most learners, so changes are tried in the other runs with spares, too.
-        if site.knobs.strict_reconfig > 0 || site.knobs.spares > 0 && site.knobs.publish > 0 {
-            self.note_connections(site);
-            self.try_change(site);
-            for leader in site.leaders() {
-                let learners = self.checks(site, leader).map(|it| it.learners_to_promote()).unwrap_or_default();
-                learners.into_iter().for_each(|id| site.judge_promotion(id, "--auto-promote-learners"));
-            }
-            site.after(POLL_US, 0, 0, What::PollConnections);
+        if self.knobs.strict_reconfig == 0 && (self.knobs.spares == 0 || self.knobs.publish == 0) {
+            return;
+        }
+        self.after(POLL_US, 0, 0, What::TryChanges);
+        for leader in self.leaders() {
+            let checks = self.checks(leader).map(|checks| Checks { strict: true, ..checks });
+            let learners = checks.map(|it| it.learners_to_promote()).unwrap_or_default();
+            learners.into_iter().for_each(|id| self.judge_promotion(id, "--auto-promote-learners"));
+        }
+        let (members, turn) = (self.members(), (self.now_us / POLL_US) as usize);
+        let nth = |nth: usize| members.get(nth % members.len().max(1)).copied();
+        let (Some(by), Some(member)) = (nth(turn / 7), nth(turn / 4)) else { return };
+        let learner = members.iter().find(|id| !self.cluster.is_voter(**id)).map(|id| (Promote, *id));
+        for (what, member) in learner.into_iter().chain([([Add, Learner, Remove, Promote][turn % 4], member)]) {
+            let _ = self.judge_change(by, &change::Change { what, member }.request());
         }
     }
 
-    /// Whether the member `by` proposes this change.
-    pub(super) fn check_change(&mut self, site: &mut Site, by: u64, change: &Change) -> Result<(), EtcdError> {
-        if site.knobs.strict_reconfig == 0 {
-            return Ok(());
-        }
-        self.note_connections(site);
-        self.judge(site, by, change)
+    /// What a member knows; `None` if it is down.
+    pub(super) fn checks(&self, at: u64) -> Option<Checks<'_>> {
+        let running = self.running(at)?;
+        Some(Checks {
+            local: running.local.member_id,
+            leader: running.status().leader,
+            membership: running.membership(),
+            connected_ms: self.connected_ms(at),
+            strict: self.knobs.strict_reconfig > 0,
+        })
     }
 
-    fn judge(&self, site: &mut Site, by: u64, change: &Change) -> Result<(), EtcdError> {
-        let Some(checks) = self.checks(site, by) else { return Ok(()) };
+    fn judge_change(&mut self, by: u64, change: &Change) -> Result<(), EtcdError> {
+        let Some(checks) = self.checks(by).map(|checks| Checks { strict: true, ..checks }) else { return Ok(()) };
         let mut progress = None;
         let change = match *change {
             Change::Promote { id, .. } => {
-                let leader = Some(checks.leader).filter(|leader| *leader == by || site.can_ask(by, *leader));
-                let leader = leader.and_then(|leader| self.checks(site, leader)).ok_or(EtcdError::Timeout)?;
-                let known = site.machines[&leader.local].member.progress(id);
+                let at = Some(self.home_of(checks.leader)).filter(|at| *at == by || self.can_ask(by, *at));
+                let (at, leader) = at.zip(at.and_then(|at| self.checks(at))).ok_or(EtcdError::Timeout)?;
+                let known = self.machines[&at].member.progress(id);
                 progress =
                     leader.membership.learners().any(|learner| learner.id == id).then(|| known.unwrap_or((0, 1)));
                 // The simulated progress is never outdated, so there is no reason to wait.
@@ -63,45 +91,7 @@ impl Connections {
         };
         let verdict = checks.change(change).map_err(|refusal| refusal.error);
         let (membership, connected_ms) = (checks.membership.clone(), checks.connected_ms);
-        site.tell(by, Fact::Change(&ChangeCheck { change, membership, connected_ms, progress, verdict }));
+        self.tell(by, Fact::Change(&ChangeCheck { change, membership, connected_ms, progress, verdict }));
         verdict
-    }
-
-    /// Has one member judge changes that are never proposed. Real changes are too rare to meet each state.
-    fn try_change(&self, site: &mut Site) {
-        use change::What::{Add, Learner, Promote, Remove};
-        let (members, turn) = (site.members(), (site.now_us / POLL_US) as usize);
-        let nth = |nth: usize| members.get(nth % members.len().max(1)).copied();
-        let (Some(by), Some(member)) = (nth(turn / 7), nth(turn / 4)) else { return };
-        let learner = members.iter().find(|id| !site.cluster.is_voter(**id)).map(|id| (Promote, *id));
-        for (what, member) in learner.into_iter().chain([([Add, Learner, Remove, Promote][turn % 4], member)]) {
-            let _ = self.judge(site, by, &change::Change { what, member }.request());
-        }
-    }
-
-    /// What a member knows; `None` if it is down.
-    fn checks<'a>(&self, site: &'a Site, id: u64) -> Option<Checks<'a>> {
-        let member = &site.machines.get(&id)?.member;
-        let peers = self.pairs.range((id, 0)..=(id, u64::MAX));
-        Some(Checks {
-            local: id,
-            leader: member.status()?.leader,
-            membership: member.membership()?,
-            connected_ms: peers.map(|((_, peer), (_, since_us))| (*peer, (site.now_us - since_us) / 1_000)).collect(),
-            strict: true,
-        })
-    }
-
-    fn note_connections(&mut self, site: &mut Site) {
-        let before = std::mem::take(&mut self.pairs);
-        let running: Vec<u64> = site.ids().into_iter().filter(|id| site.is_running(*id)).collect();
-        for (one, other) in running.iter().flat_map(|one| running.iter().map(move |other| (*one, *other))) {
-            if one == other || site.network.is_cut(one, other) || site.network.is_cut(other, one) {
-                continue;
-            }
-            let boots = (site.boot_of(one), site.boot_of(other));
-            let lasting = before.get(&(one, other)).filter(|(connected, _)| *connected == boots);
-            self.pairs.insert((one, other), lasting.copied().unwrap_or((boots, site.now_us)));
-        }
     }
 }

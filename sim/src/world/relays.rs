@@ -10,9 +10,9 @@ use crate::limits::Circumstance;
 pub(super) fn audit(site: &mut Site, id: u64, has_probed: bool) -> Result<(), Failure> {
     let fail = |place, story| Err(Failure { checker: "availability", place, story });
     let voters = site.voters();
-    let is_plain = site.knobs.spares + site.knobs.plain_member == 0;
+    let is_plain = site.knobs.spares + site.knobs.plain_member == 0 && !site.is_operated();
     let Some(health) = health::settled(site, 2).filter(|it| is_plain && it.members.is_empty()) else { return Ok(()) };
-    // A member that has missed its own removal gets no answers. Unlike real peers, simulated ones do not tell it.
+    // A member that has missed its own removal gets no answers.
     let has_leader = || site.cluster.belongs(id) && !site.leaders().is_empty();
     if health.links.is_empty() && has_leader() && health::settled(site, 5).is_some() {
         let carries = site.machine(id).member.relay().is_some_and(|it| !it.stranded_without(id, &voters).is_empty());

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use super::events::What;
+use super::fleet::Deed;
 use super::site::{Failure, Phase, Site};
 use super::traps::TRAP_KINDS;
 use super::{Simulation, drawing, episode, health, operator, plot, process, wiped};
@@ -209,6 +210,9 @@ impl Simulation {
             return Ok(());
         }
         *self.site.counted.faults.entry(fault.kind()).or_default() += 1;
+        if fault.kind() != fault::operator::KIND.name {
+            self.observe(0, Deed::Suffers { for_us: fault.lasts_us().unwrap_or(0) });
+        }
         let bar = drawing::draw_bar(&mut self.site, &*fault, line);
         let Some(lasts_us) = fault.lasts_us() else {
             if is_drawn {

@@ -11,6 +11,8 @@ use lockstep_core::ports::clock::Instant;
 use super::cluster::Cluster;
 use super::events::{Class, Happening, What};
 use super::health::Monitor;
+use super::naming::Naming;
+use super::peers::Peering;
 use super::stalls::Stalls;
 use super::wiped::Wiped;
 use crate::check::{Checker, Objection, Seen};
@@ -43,6 +45,11 @@ pub(super) struct Site {
     pub events: BTreeMap<(u64, Class, u64), Happening>,
     pub choices: Choices,
     pub machines: BTreeMap<u64, Machine>,
+    /// Of each process that has booted.
+    pub peerings: BTreeMap<u64, Peering>,
+    pub naming: Naming,
+    /// Whether members publish their attributes, and have guards and streams.
+    pub has_guards: bool,
     pub cluster: Cluster,
     pub wiped: Wiped,
     pub network: Network,
@@ -132,9 +139,9 @@ impl Site {
         }
     }
 
-    /// Shows an event to all checkers.
+    /// Shows an event to all checkers. They know only one history, so the fleet judges runs with an operator.
     pub(super) fn show(&mut self, seen: &Seen) -> Result<(), Failure> {
-        if self.wiped.hides(seen) {
+        if self.is_operated() || self.wiped.hides(seen) {
             return Ok(());
         }
         self.director.see(self.now_us, seen);
@@ -198,7 +205,7 @@ impl Site {
     /// Whether the lease keepers of the members have stopped, which happens some time after the clients have
     /// stopped. Otherwise the keepers could propose lease checkpoints until the end of the run.
     pub(super) fn keepers_rest(&self) -> bool {
-        self.now_us > self.end_us - self.knobs.rest_ms * 1_000 / (2 * REST_PARTS)
+        !self.is_operated() && self.now_us > self.end_us - self.knobs.rest_ms * 1_000 / (2 * REST_PARTS)
     }
 
     pub(super) fn background_pause_us(&self) -> u64 {
@@ -227,7 +234,7 @@ impl Site {
 
     /// The member through which `from` sends to `to`, if it does not use the direct link.
     pub(super) fn via(&self, from: u64, to: u64) -> Option<u64> {
-        self.machines[&from].member.via(to)
+        self.machines[&from].member.via(self.id_at(to)).map(|via| self.home_of(via))
     }
 
     /// Whether what `from` sends now can arrive at `to`, directly or through the member `via`.
@@ -268,8 +275,9 @@ impl Site {
 
     /// All members that believe they are the leader, ordered by term; the newest term is last.
     pub(super) fn leaders(&self) -> Vec<u64> {
-        let statuses = self.machines.values().filter_map(|machine| machine.member.status());
-        let mut leaders: Vec<_> = statuses.filter(|s| s.role == Role::Leader).map(|s| (s.term, s.id)).collect();
+        let statuses = self.machines.iter().filter_map(|(at, machine)| Some((*at, machine.member.status()?)));
+        let mut leaders: Vec<_> =
+            statuses.filter(|(_, s)| s.role == Role::Leader).map(|(at, s)| (s.term, at)).collect();
         leaders.sort_unstable();
         leaders.into_iter().map(|(_, id)| id).collect()
     }

@@ -120,7 +120,7 @@ impl Target for Simulation {
     }
 
     fn operate(&mut self, act: &Act) -> Result<(), String> {
-        self.fleet.as_mut().ok_or("an operator's line needs a time, and machines by number")?.operate(act)
+        Simulation::operate(self, act)
     }
 
     fn force_new_cluster(&mut self, id: u64) -> Result<(), String> {

@@ -31,34 +31,36 @@ pub(super) struct Sending {
     is_noticed: bool,
 }
 
-pub(super) fn send(site: &mut Site, mut message: Box<Message>) {
-    let link = (message.from(), message.to());
-    let member = &mut site.machine(link.0).member;
-    let Sending { is_lost, is_noticed } = if member.via(link.1).is_some() {
+pub(super) fn send(site: &mut Site, at: u64, mut message: Box<Message>) {
+    let (peer, to) = (message.to(), site.home_of(message.to()));
+    let member = &mut site.machine(at).member;
+    let Sending { is_lost, is_noticed } = if member.via(peer).is_some() {
         let hop = member.address((*message).clone());
-        site.tell(link.0, Fact::Detour(link.1));
+        site.tell(at, Fact::Detour(peer));
         let shown = site.show(&Seen::Sent { message: &message, in_time: false });
         site.note(shown);
-        send_hop(site, &hop)
+        send_hop(site, at, &hop)
     } else {
         *message = member.address(std::mem::take(&mut *message));
-        send_hop(site, &message)
+        send_hop(site, at, &message)
     };
     if is_noticed {
-        site.machine(link.0).member.input(Input::Unreachable(link.1));
+        site.machine(at).member.input(Input::Unreachable(peer));
     }
     if message.r#type() == MessageType::MsgSnap {
-        if is_lost && site.is_running(link.1) && site.machine(link.0).member.add_snapshot(&mut message) {
-            site.after(0, link.1, site.boot_of(link.1), What::PartOfSnapshot(message.clone()));
+        // This part passes no comparison of claims, so it must not reach another history.
+        let has_begun = is_lost && site.is_running(to) && !site.is_operated();
+        if has_begun && site.machine(at).member.add_snapshot(&mut message) {
+            site.after(0, to, site.boot_of(to), What::PartOfSnapshot(message.clone()));
         }
         let wait_us = if is_noticed { site.knobs.delay_us } else { SNAPSHOT_PATIENCE_US };
-        let boot = site.boot_of(link.0);
-        site.after(wait_us, link.0, boot, What::SnapshotSent { to: link.1, ok: false });
+        site.after(wait_us, at, site.boot_of(at), What::SnapshotSent { to: peer, ok: false });
     }
 }
 
 /// Sends a message or an envelope over one link.
-pub(super) fn send_hop(site: &mut Site, message: &Message) -> Sending {
+pub(super) fn send_hop(site: &mut Site, at: u64, message: &Message) -> Sending {
+    let Some(message) = &site.on_wire(at, message) else { return Sending { is_lost: true, is_noticed: true } };
     let (now_us, link) = (site.now_us, (message.from(), message.to()));
     let is_envelope = Envelope::read(message).is_some();
     // No stream takes an envelope to a member that is down or does not relay.
@@ -114,6 +116,7 @@ fn on_its_way(site: &mut Site, message: &Message, number: u64, arrivals: &[Arriv
 /// The process of this member has ended, and its peers notice the end of their connections. A power cut gives no such
 /// sign.
 pub(super) fn hang_up(site: &mut Site, id: u64) {
+    let member_id = site.id_at(id);
     for peer in site.ids() {
         if peer == id || !site.is_running(peer) {
             continue;
@@ -130,17 +133,17 @@ pub(super) fn hang_up(site: &mut Site, id: u64) {
             site.after(late_us + 3 * site.knobs.delay_us, peer, site.boot_of(peer), What::Refused(id));
         }
         match late_us {
-            0 => site.machine(peer).member.input(Input::Disconnected(id)),
-            late_us => site.after(late_us, peer, site.boot_of(peer), What::Hangup(id)),
+            0 => site.machine(peer).member.input(Input::Disconnected(member_id)),
+            late_us => site.after(late_us, peer, site.boot_of(peer), What::Hangup(member_id)),
         }
     }
 }
 
 /// A snapshot begins to arrive. Until its end, its sender keeps a view, and its receiver refuses other snapshots.
 pub(super) fn begin_transfer(site: &mut Site, message: Box<Message>) {
-    let (from, to) = (message.from(), message.to());
+    let (from, to) = (site.home_of(message.from()), site.home_of(message.to()));
     if !site.machine(to).member.begin_transfer() {
-        return site.after(site.knobs.delay_us, from, site.boot_of(from), What::SnapshotSent { to, ok: false });
+        return end_snapshot(site, from, to, false);
     }
     let takes_us = duration_us(site, site.knobs.transfer_most_ms * 1_000);
     site.after(takes_us, to, site.boot_of(to), What::TransferEnds(message));
@@ -148,7 +151,7 @@ pub(super) fn begin_transfer(site: &mut Site, message: Box<Message>) {
 
 /// Returns the message with its snapshot, unless the sender or the link has failed since the transfer began.
 pub(super) fn end_transfer(site: &mut Site, mut message: Box<Message>) -> Option<Box<Message>> {
-    let (from, to) = (message.from(), message.to());
+    let (from, to) = (site.home_of(message.from()), site.home_of(message.to()));
     site.machine(to).member.end_transfer();
     let is_read = site.machine(from).member.add_snapshot(&mut message);
     if is_read && site.is_open_through(from, site.via(from, to), to) && !site.is_flaky(site.now_us) {
@@ -158,8 +161,13 @@ pub(super) fn end_transfer(site: &mut Site, mut message: Box<Message>) -> Option
     if is_read {
         site.after(0, to, site.boot_of(to), What::PartOfSnapshot(message));
     }
-    site.after(site.knobs.delay_us, from, site.boot_of(from), What::SnapshotSent { to, ok: false });
+    end_snapshot(site, from, to, false);
     None
+}
+
+/// Tells the transport of the machine `from` whether `to` has taken its snapshot.
+pub(super) fn end_snapshot(site: &mut Site, from: u64, to: u64, ok: bool) {
+    site.after(site.knobs.delay_us, from, site.boot_of(from), What::SnapshotSent { to: site.id_at(to), ok });
 }
 
 /// After the safety phase nothing takes longer than it must.

@@ -77,11 +77,6 @@ impl Site {
     pub(super) fn was_wiped(&self, id: u64) -> bool {
         self.wiped.members.contains(&id)
     }
-
-    /// Whether the flags with which the member `id` was first started name `peer`.
-    pub(super) fn is_in_flags(&self, peer: u64, id: u64) -> bool {
-        self.cluster.since(peer) <= self.cluster.since(id)
-    }
 }
 
 impl Simulation {
@@ -96,6 +91,12 @@ impl Simulation {
     /// The member has lost its log and its store.
     pub(super) fn forget_member(&mut self, id: u64, why: &str) {
         self.retire(id, Place::Wiped, why);
+        self.write_off(id);
+    }
+
+    /// From now on, the checkers take this member for lost.
+    pub(super) fn write_off(&mut self, id: u64) {
+        self.site.machine(id).place = Place::Wiped;
         let shown = self.site.show(&Seen::Lost { member: id });
         self.site.note(shown);
         self.site.wiped.members.insert(id);
@@ -142,7 +143,8 @@ impl Simulation {
 pub(super) fn admit_wipe(site: &Site, fault: &dyn Fault) -> Result<(), String> {
     let Some(id) = fault.loses().filter(|_| fault.kind() == wipe::KIND.name) else { return Ok(()) };
     let published = site.wiped.published.get(&id).copied().unwrap_or(u64::MAX);
-    let is_asked = |peer: &u64| *peer != id && site.takes_part(*peer) && site.is_in_flags(*peer, id);
+    let is_asked =
+        |peer: &u64| *peer != id && site.takes_part(*peer) && site.cluster.since(*peer) <= site.cluster.since(id);
     let (knowing, stale): (Vec<u64>, Vec<u64>) =
         site.ids().into_iter().filter(is_asked).partition(|peer| site.machines[peer].stored >= published);
     let is_known = !knowing.is_empty() && (stale.is_empty() || site.knobs.auto_rejoin > 0);

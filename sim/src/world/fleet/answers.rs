@@ -11,10 +11,10 @@ use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRe
 use lockstep_proto::mvccpb::Event;
 use lockstep_proto::mvccpb::event::EventType;
 
-use super::host::home;
 use super::ledger::{KEY_PREFIX, Ledger, Past, Truth, Writes};
 use crate::limits::{Circumstance, LOST};
 use crate::random::{Purpose, Random};
+use crate::world::naming::home;
 
 pub(super) const TTL_MS: u64 = 4_000;
 /// It sorts before [`KEY_PREFIX`].

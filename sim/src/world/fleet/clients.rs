@@ -10,7 +10,7 @@ use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
-use super::Fleet;
+use super::Scene;
 use super::answers::{Cursor, Lease, Write};
 use super::ledger::writes_in;
 
@@ -41,12 +41,12 @@ pub(super) enum Request {
     },
 }
 
-impl Fleet {
+impl Scene<'_> {
     /// The member serves clients.
     pub(super) fn send_requests(&mut self, at: u64) -> Option<()> {
-        let (now, expires) = (self.now, self.expires());
+        let (now, expires) = (self.now, self.site.expires_at(at));
         let (write, lease) = (self.ledger.next_write(), Lease::new(now, at));
-        let member = &mut self.running_mut(at)?.member;
+        let member = self.site.running_mut(at)?.1;
         let mut sent = vec![
             (member.read(expires)?, Request::Read { after: write.after, sent: now }),
             (member.propose(write.request(), expires)?, Request::Write(write)),
@@ -70,7 +70,7 @@ impl Fleet {
                 self.end_amnesia(at)
             }
             Request::Grant { lease, expires } if self.now <= expires => {
-                self.running_mut(at)?.member.propose_and_forget(lease.put(), expires).map(drop)
+                self.site.running_mut(at)?.1.propose_and_forget(lease.put(), expires).map(drop)
             }
             Request::Grant { .. } | Request::Read { .. } => None,
         }
@@ -84,8 +84,11 @@ impl Fleet {
         self.check_replica(at, sent)
     }
 
-    pub(super) fn answer_watch(&mut self, at: u64, response: &Response) -> Option<()> {
-        let (mut cursor, view) = (std::mem::take(&mut self.host(at).client.cursor), self.running(at)?.view());
+    pub(super) fn answer_watch(&mut self, at: u64, mut response: Response) -> Option<()> {
+        if let Err(error) = self.site.running_mut(at)?.1.read_events(&mut response) {
+            response.what = What::Lost(error.to_string());
+        }
+        let (view, mut cursor) = (self.running(at)?.view(), std::mem::take(&mut self.host(at).client.cursor));
         match &response.what {
             What::Events { events, .. } => {
                 self.host(at).client.served[2] = Some(self.now);
@@ -100,8 +103,8 @@ impl Fleet {
             }
         }
         self.host(at).client.cursor = cursor;
-        let events = self.running_mut(at)?.member.watch_taken(STREAM, response.charge);
-        self.happened(at, events);
+        let events = self.site.running_mut(at)?.1.watch_taken(STREAM, response.charge);
+        self.site.unhandled.extend(events.into_iter().map(|event| (at, event)));
         Some(())
     }
 
@@ -115,11 +118,11 @@ impl Fleet {
         let start_revision = host.client.cursor.revision + 1;
         let create = WatchCreateRequest { key: vec![0], range_end: vec![0], start_revision, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let member = &mut self.running_mut(at)?.member;
+        let member = self.site.running_mut(at)?.1;
         let mut events = member.close_watch(STREAM);
         events.extend(member.open_watch(STREAM));
         events.extend(member.watch_request(STREAM, request));
-        self.happened(at, events);
+        self.site.unhandled.extend(events.into_iter().map(|event| (at, event)));
         Some(())
     }
 }

@@ -1,45 +1,42 @@
-//! Forced members: what they find at the URLs of their peers, and the checker's rules for a force.
-//!
-//! A start takes no time here, so no two members bid at once.
+//! Forced members: how they watch for rivals, and the checker's rules for a force.
 
-use lockstep_core::member::life_cycle::force::{Bid, RIVAL_PAUSE_MS, Runner, Sighting, yields};
-use lockstep_core::member::life_cycle::{Reply, Start};
+use lockstep_core::member::life_cycle::force::{RIVAL_PAUSE_MS, yields};
 use lockstep_core::member::membership::Member;
 use lockstep_core::sometimes;
 
-use super::Fleet;
-use super::host::{Host, Running, home, machine_at};
+use super::Scene;
 use super::ledger::Past;
+use crate::machine::Flags;
+use crate::world::events::What;
+use crate::world::naming::{home, number_in};
+use crate::world::peers::Running;
 
-impl Fleet {
-    pub(super) fn survey(&self, at: u64, start: &mut Start, urls: &[String]) {
-        let sight = |url: &String| self.sight(at, machine_at(url), start.bid());
-        start.hear_cluster(&Vec::from_iter(urls.iter().map(sight)));
-    }
-
+impl Scene<'_> {
     /// At each tick, as `src/server/jobs/rivals.rs` does.
-    pub(super) fn watch_rivals(&mut self, at: u64) -> Option<()> {
-        let pause_ticks = RIVAL_PAUSE_MS.div_ceil(self.knobs.heartbeat_ms);
-        let own = self.running(at).filter(|it| it.ticks % pause_ticks == 0)?;
-        let wins = |url: &String| yields(own.local, own.membership(), url, &self.sight(at, machine_at(url), None));
-        let rival = machine_at(&self.hosts[&at].files().rivals().into_iter().find(wins)?);
+    pub(super) fn watch_rivals(&mut self, at: u64, ticks: u64) -> Option<()> {
+        let pause_ticks = RIVAL_PAUSE_MS.div_ceil(self.site.knobs.heartbeat_ms);
+        let own = self.running(at).filter(|_| ticks.is_multiple_of(pause_ticks))?;
+        let wins = |url: &String| yields(own.local, own.membership(), url, &self.site.sight(at, url, None));
+        let rival = number_in(&self.site.files_of(at).rivals().into_iter().find(wins)?);
         let by = self.hosts[&rival].volume.truth.past.clone();
         self.say(at, format_args!("yields to its rival {rival}"));
         self.judge(at, |ledger, truth| ledger.yields(truth, &by));
-        self.running_mut(at)?.is_left_out = true;
-        self.leave(at)
+        self.site.running_mut(at)?.0.is_left_out = true;
+        self.site.after(0, at, self.site.boot_of(at), What::Leave);
+        Some(())
     }
 
     /// The rule that `--force-new-cluster` would break if it took effect at this start.
     pub(super) fn objection_to_force(&self, at: u64) -> Option<&'static str> {
-        let Host { volume, forces, order, .. } = &self.hosts[&at];
-        let truth = Some(&volume.truth).filter(|it| *forces && order.is_none() && it.original.is_none())?;
+        let Flags { forces, order, .. } = &self.site.machines[&at].flags;
+        let truth =
+            Some(&self.hosts[&at].volume.truth).filter(|it| *forces && order.is_none() && it.original.is_none())?;
         let peer = |other: u64| {
             let is_known = truth.peers.contains(&other) && self.hosts[&other].volume.truth.past == truth.past;
             self.reach(at, other).filter(|it| is_known && it.publications.is_none())
         };
         let runs = |it: &&Member| it.id == truth.member_id || peer(home(it)).is_some();
-        let has_majority = |it: &Running| {
+        let has_majority = |it: Running| {
             let votes = it.membership().voters().any(|voter| voter.id == it.local.member_id);
             votes && 2 * it.membership().voters().filter(runs).count() > it.membership().voters().count()
         };
@@ -58,27 +55,11 @@ impl Fleet {
         let truth = |at: u64| &self.hosts[&at].volume.truth;
         let former = |at: u64| {
             let Past::Of(index) = truth(at).past else { return None };
-            let is_steady = self.now.saturating_since(self.hosts[&at].steady_since) > 3 * RIVAL_PAUSE_MS;
+            let is_steady = self.steady_ms(at) > 3 * RIVAL_PAUSE_MS;
             let is_alone = self.running(at).is_some_and(|it| it.membership().members().count() == 1);
             Some(&self.ledger.lineages[index].former).filter(|it| matches!(it, Past::Of(_)) && is_steady && is_alone)
         };
         let is_rival = |other: &u64| truth(*other).left.contains(&at) && former(*other) == former(at);
         truth(at).left.iter().copied().filter(|other| former(at).is_some() && is_rival(other)).collect()
-    }
-
-    /// `own` is the bid of the process that asks.
-    fn sight(&self, from: u64, to: u64, own: Option<Bid>) -> Sighting {
-        let Some(peer) = self.reach(from, to) else {
-            return own.filter(|_| from == to).map_or(Sighting::Nobody, Sighting::Bids);
-        };
-        let claim = peer.claim(0);
-        Sighting::Runs(Runner {
-            member_id: Some(peer.local.member_id),
-            cluster_id: peer.local.cluster_id,
-            members: peer.membership().members().cloned().collect(),
-            history: claim.history,
-            has_leader: claim.has_leader,
-            log_end: if let Reply::End(end) = self.log_end(from, to) { Some(end) } else { None },
-        })
     }
 }

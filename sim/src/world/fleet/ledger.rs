@@ -36,8 +36,8 @@ use lockstep_core::mvcc::{Bucket, View};
 use lockstep_core::ports::clock::Instant;
 use lockstep_core::sometimes;
 
-use super::host::home;
 use crate::limits::{Circumstance, LOST};
+use crate::world::naming::home;
 use crate::world::site::{Failure, Site};
 
 pub(super) const KEY_PREFIX: &str = "write/";
@@ -97,6 +97,8 @@ pub(super) struct Truth {
     pub is_left_out: bool,
     /// It is a copy of the volume of this machine.
     pub original: Option<u64>,
+    /// Its member has begun to give up its files for a sponsor with this past, and whether it keeps them aside.
+    pub yields_to: Option<(Past, bool)>,
     /// Files were put aside on a small disk.
     pub is_crowded: bool,
     /// A machine with data, of which this one could have known when it bootstrapped.
@@ -257,10 +259,14 @@ impl Ledger {
 
     pub(super) fn boots(&mut self, truth: &mut Truth, member_id: u64, is_forced: bool) {
         (truth.member_id, truth.lacks_log, truth.lacks_store, truth.is_diverged) = (member_id, false, false, false);
+        truth.yields_to = None;
         if std::mem::take(&mut truth.is_left_out) && !is_forced {
             self.object("a member that was left out returns", "starts although a recovered cluster has stopped it");
         }
-        if !is_forced || truth.past == Past::Empty {
+        // An image may bring back a flag that was spent since. A sole member that is forced again keeps its history.
+        let was_forced = self.lineage(&truth.past).is_some_and(|lineage| lineage.first.is_empty());
+        let is_restart = was_forced && truth.peers.is_empty() && truth.is_rolled_back;
+        if !is_forced || is_restart || truth.past == Past::Empty {
             return;
         }
         if !truth.peers.is_empty() {
@@ -562,6 +568,11 @@ impl Ledger {
 }
 
 pub(super) fn writes_in(view: &View) -> Writes {
+    writes_up_to(view, i64::MAX)
+}
+
+pub(super) fn writes_up_to(view: &View, revision: i64) -> Writes {
     let found = view.heads(KEY_PREFIX.as_bytes(), &[0], RangeOptions::default()).expect("only values are damaged");
-    found.kvs.iter().flat_map(|kv| String::from_utf8_lossy(&kv.key[KEY_PREFIX.len()..]).parse()).collect()
+    let kvs = found.kvs.iter().filter(|kv| kv.mod_revision <= revision);
+    kvs.flat_map(|kv| String::from_utf8_lossy(&kv.key[KEY_PREFIX.len()..]).parse()).collect()
 }

@@ -9,12 +9,12 @@ use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{RangeOptions, Read};
 use lockstep_core::sometimes;
 
-use super::Fleet;
+use super::Scene;
 use super::answers::{Lease, TTL_MS};
-use super::host::{Host, Process, home};
+use super::host::Host;
 use super::ledger::{Ledger, Lineage, Past, Truth, Writes, writes_in};
 use crate::limits::Circumstance;
-use crate::world::site::{Failure, Site};
+use crate::world::naming::home;
 
 /// The end is judged if the operator has done nothing for so many election timeouts, and no less than by default.
 pub(super) const QUIET_TIMEOUTS: u64 = 20;
@@ -22,34 +22,32 @@ pub(super) const QUIET_TIMEOUTS: u64 = 20;
 /// A machine, and the rule that it breaks.
 type Objection = Option<(u64, &'static str)>;
 
-impl Fleet {
-    pub(in crate::world) fn check_the_end(&mut self, site: &mut Site) -> Result<(), Failure> {
+impl Scene<'_> {
+    pub(in crate::world) fn check_the_end(&mut self) {
         let quiet_ms = self.timeouts_ms(QUIET_TIMEOUTS);
-        let is_quiet = self.now.saturating_since(self.last_act) >= quiet_ms;
+        let is_quiet = self.now.saturating_since(self.operator.last_act.max(self.operator.calm_since)) >= quiet_ms;
         self.demand_all_writes(is_quiet);
         if !is_quiet {
             let note = format!("who serves in the end is not judged: the operator has acted in the last {quiet_ms} ms");
-            site.counted.notes.push(note);
-            return self.ledger.verdict(site);
+            return self.site.counted.notes.push(note);
         }
         self.demand_service();
-        for at in 1..=self.knobs.machines() {
+        for at in 1..=self.site.knobs.machines() {
             if let Some(place) = self.wrong_answers(at) {
                 self.judge(at, |ledger, _| ledger.object(place, "still serves so at the end"));
             }
             for rival in self.rivals_of(at) {
-                let circumstance = (!self.are_linked(at, rival)).then_some(Circumstance::RivalIsCutOff);
+                let circumstance = (!self.site.are_linked(at, rival)).then_some(Circumstance::RivalIsCutOff);
                 let story = format!("serves beside machine {rival}");
                 self.judge(at, |ledger, _| ledger.object_in(circumstance, "two forced survivors serve", &story));
             }
         }
-        self.ledger.verdict(site)
     }
 
     /// Shows the ledger what a machine does with its volume.
     pub(super) fn judge(&mut self, at: u64, deed: impl FnOnce(&mut Ledger, &mut Truth)) {
         (self.ledger.at, self.ledger.now) = (at, self.now);
-        deed(&mut self.ledger, &mut self.hosts.get_mut(&at).expect("a machine of this fleet").volume.truth);
+        deed(self.ledger, &mut self.hosts.get_mut(&at).expect("a machine of this fleet").volume.truth);
     }
 
     /// The writes of which these machines have a sound copy.
@@ -65,12 +63,12 @@ impl Fleet {
     /// A machine whose data must keep the empty machine `at` from bootstrapping. That is one which calls it, and
     /// with `--auto-rejoin` also one which the flags name. Unmounted volumes are invisible.
     pub(super) fn witness(&self, at: u64) -> Option<u64> {
-        let is_steady = |at: u64| self.now.saturating_since(self.hosts[&at].steady_since) > 2 * self.knobs.heartbeat_ms;
+        let is_steady = |at: u64| self.steady_ms(at) > 2 * self.site.knobs.heartbeat_ms;
         self.hosts.keys().copied().filter(|other| *other != at && self.has_data(*other)).find(|other| {
             let lists = self.reach(at, *other).is_some_and(|it| it.membership().members().any(|own| home(own) == at));
             let (is_named, calls) =
-                (self.hosts[&at].named.contains(other), lists && is_steady(at) && is_steady(*other));
-            calls || is_named && self.flags().auto_rejoin
+                (self.site.machines[&at].flags.named.contains(other), lists && is_steady(at) && is_steady(*other));
+            calls || is_named && self.site.repair_flags().auto_rejoin
         })
     }
 
@@ -85,7 +83,7 @@ impl Fleet {
             let has_served = volume.truth.past == past && client.served[0] > Some(since);
             has_served
                 && !volume.truth.is_rolled_back
-                && running.is_some_and(|it| !it.is_unchecked() && are_equal(&it.view(), &view))
+                && running.is_some_and(|it| !self.is_unchecked(other) && are_equal(&it.view(), &view))
         };
         let volumes = self.hosts.iter().filter(|(_, host)| host.volume.truth.past == past).map(|(other, _)| *other);
         let is_hidden = self.hosts.values().flat_map(|host| &host.unmounted).any(|it| it.truth.past == past);
@@ -108,7 +106,7 @@ impl Fleet {
             idle.push(((1, "no member serves"), vec![Circumstance::MajorityIsLost]));
         }
         for ((at, place), circumstances) in idle {
-            let Host { client, trouble, .. } = &self.hosts[&at];
+            let (client, trouble) = (&self.hosts[&at].client, &self.site.machines[&at].trouble);
             let served_ms = client.served.map(|last| last.map_or(0, |last| last.0));
             let story = format!("has last served writes, reads and events at {served_ms:?} ms, and said it {trouble}");
             self.judge(at, |ledger, _| ledger.object_in(circumstances, place, &story));
@@ -146,7 +144,6 @@ impl Fleet {
             has_standby.then_some(Circumstance::LearnersAreFull),
             self.ledger.amnesia(&past),
             self.is_left_out(&past).then_some(Circumstance::Forced),
-            self.hosts.values().any(|host| host.volume.truth.lacks_values).then_some(Circumstance::ValuesAreDamaged),
         ];
         found.into_iter().flatten().collect()
     }
@@ -158,7 +155,7 @@ impl Fleet {
     }
 
     fn is_fit(&self, member: &Member, index: usize) -> bool {
-        is_sound(&self.hosts[&home(member)]) && self.has_its_volume(member, index)
+        self.is_sound(home(member)) && self.has_its_volume(member, index)
     }
 
     fn has_its_volume(&self, member: &Member, index: usize) -> bool {
@@ -178,7 +175,7 @@ impl Fleet {
         }
 
         let is_replica =
-            |member: &&Member| lineage.replicas.contains(&member.id) && self.hosts[&home(member)].is_replica;
+            |member: &&Member| lineage.replicas.contains(&member.id) && self.site.has_replica_flag(home(member));
         let replicas = Vec::from_iter(lineage.members.1.iter().filter(|member| member.is_learner).filter(is_replica));
         sometimes!(replicas.iter().any(is_fit), "judged: fleet's replica serves");
         if let Some(at) = replicas.iter().copied().filter(is_fit).map(home).find(|at| !self.serves(*at)) {
@@ -186,9 +183,9 @@ impl Fleet {
         }
 
         let can_fetch = |member: &&&Member| {
-            let host = &self.hosts[&home(member)];
-            let Truth { lacks_store, lacks_log, .. } = host.volume.truth;
-            self.flags().auto_repair && lacks_store && !lacks_log && !host.forces && may_vote(host)
+            let at = home(member);
+            let Truth { lacks_store, lacks_log, .. } = self.hosts[&at].volume.truth;
+            self.site.repair_flags().auto_repair && lacks_store && !lacks_log && !self.forces(at) && self.may_vote(at)
         };
         let listed = || unfit.iter().chain(&replicas);
         if let Some(member) = listed().filter(|member| self.has_its_volume(member, index)).find(can_fetch) {
@@ -201,8 +198,8 @@ impl Fleet {
             // An image from before the first entry is refused, and has to be emptied.
             let truth = &host.volume.truth;
             let is_kin = truth.past == past || truth.past == Past::Empty && !truth.is_rolled_back;
-            let is_wanted = is_available(host) && !host.forces && !truth.is_left_out;
-            self.flags().auto_rejoin && is_wanted && is_only_one && is_kin
+            let is_wanted = self.is_available(*at) && !self.forces(*at) && !truth.is_left_out;
+            self.site.repair_flags().auto_rejoin && is_wanted && is_only_one && is_kin
         };
         sometimes!(lineage.unseated.iter().any(can_rejoin), "judged: fleet's member has rejoined");
         let removed = lineage.unseated.iter().copied().filter(can_rejoin).find(|at| !self.serves(*at));
@@ -211,15 +208,16 @@ impl Fleet {
     }
 
     fn idle_restore(&self) -> Objection {
-        let is_unused = |host: &Host| is_sound(host) && matches!(host.volume.truth.past, Past::Restored(_));
-        let unused = || self.hosts.iter().filter(|it| is_unused(it.1)).map(|(at, host)| (*at, &host.volume.truth.past));
-        let is_majority = |past| 2 * unused().filter(|(_, other)| *other == past).count() as u64 > self.knobs.members;
+        let pasts = || self.hosts.iter().map(|(at, host)| (*at, &host.volume.truth.past));
+        let unused = || pasts().filter(|(at, past)| self.is_sound(*at) && matches!(past, Past::Restored(_)));
+        let is_majority =
+            |past| 2 * unused().filter(|(_, other)| *other == past).count() as u64 > self.site.knobs.members;
         unused().find(|(_, past)| is_majority(*past)).map(|(at, _)| (at, "a restored majority does not serve"))
     }
 
     /// If all members have returned to old copies, nobody has anything better to wait for.
     fn idle_copies(&self) -> Objection {
-        let reverted = Some(&self.reverted).filter(|all| all.iter().all(|at| is_available(&self.hosts[at])))?;
+        let reverted = Some(&self.operator.reverted).filter(|all| all.iter().all(|at| self.is_available(*at)))?;
         let first = *reverted.first()?;
         sometimes!("judged: fleet serves after all were reverted");
         (!reverted.iter().any(|at| self.serves(*at))).then_some((first, "a reverted cluster does not serve"))
@@ -230,8 +228,7 @@ impl Fleet {
         let past @ Past::Of(index) = &self.hosts[&at].volume.truth.past else { return None };
         let members = &self.ledger.lineages[*index].members.1;
         let is_reverted = |member: &Member| {
-            let Host { volume, forces, .. } = &self.hosts[&home(member)];
-            let truth = &volume.truth;
+            let (truth, forces) = (&self.hosts[&home(member)].volume.truth, self.forces(home(member)));
             let is_sound = !truth.is_damaged() && !truth.lacks_values && !truth.is_left_out && !forces;
             let knows_all = members.iter().all(|it| it.id == member.id || truth.peers.contains(&home(it)));
             let is_own = (&truth.past, truth.member_id) == (past, member.id);
@@ -248,25 +245,25 @@ impl Fleet {
 
     /// These rules hold in spite of an amnesia.
     fn wrong_answers(&self, at: u64) -> Option<&'static str> {
-        let (running, Host { volume, steady_since, .. }) = (self.running(at)?, &self.hosts[&at]);
+        let (running, volume) = (self.running(at)?, &self.hosts[&at].volume);
         let dismisses = |other: u64| {
             let is_successor = self.ledger.succeeds(&self.hosts[&other].volume.truth.past, &volume.truth.past);
             is_successor && self.reach(at, other).is_some_and(|it| it.membership().is_removed(running.local.member_id))
         };
-        let is_steady = self.now.saturating_since(*steady_since) > self.timeouts_ms(2);
+        let is_steady = self.steady_ms(at) > self.timeouts_ms(2);
         if is_steady && running.membership().members().map(home).any(dismisses) {
             return Some("a former member runs beside the recovered cluster");
         }
         let (view, leader) = (running.view(), self.leader_of(at).filter(|_| self.serves(at))?);
         // A replica compares itself after two reads.
-        let led_ms = self.now.saturating_since(running.jobs.leader_since);
+        let led_ms = self.now.saturating_since(self.hosts[&at].process.jobs.leader_since);
         (led_ms > self.timeouts_ms(3)).then_some(())?;
         sometimes!("judged: fleet's member equals its leader");
         if !are_equal(&view, &leader.view()) {
             return Some("a member has other data than its leader");
         }
         // A new leader renews all leases.
-        let most_ms = self.knobs.request_timeout_ms + TTL_MS + self.timeouts_ms(3);
+        let most_ms = self.site.knobs.request_timeout_ms + TTL_MS + self.timeouts_ms(3);
         (led_ms > most_ms).then_some(())?;
         sometimes!("judged: fleet's abandoned leases are gone");
         let mut leases = keys_at(&view, view.rev()).into_iter().filter_map(|(key, _)| Lease::of_key(&key));
@@ -274,7 +271,9 @@ impl Fleet {
     }
 
     fn is_left_out(&self, past: &Past) -> bool {
-        self.hosts.values().any(|host| host.is_enabled && self.ledger.is_left_out(past, &host.volume.truth.past))
+        self.hosts
+            .iter()
+            .any(|(at, host)| self.site.is_wanted(*at) && self.ledger.is_left_out(past, &host.volume.truth.past))
     }
 
     /// Whether its client gets answers to writes and reads, and events.
@@ -284,23 +283,28 @@ impl Fleet {
     }
 
     fn timeouts_ms(&self, count: u64) -> u64 {
-        count * self.knobs.election_ms.max(1_000)
+        count * self.site.knobs.election_ms.max(1_000)
     }
-}
 
-fn is_available(host: &Host) -> bool {
-    host.is_enabled && !host.is_isolated && host.volume.capacity_bytes.is_none() && !host.volume.truth.is_diverged
-}
+    fn forces(&self, at: u64) -> bool {
+        self.site.machines[&at].flags.forces
+    }
 
-fn may_vote(host: &Host) -> bool {
-    let Truth { is_rolled_back, is_refused, is_left_out, .. } = host.volume.truth;
-    // The operator has to remove a force that is refused. One that is left over must not keep its member out.
-    let refuses_force = host.forces && !host.volume.truth.has_spent_force && matches!(host.process, Process::Down);
-    is_available(host) && !is_rolled_back && !is_refused && !is_left_out && !refuses_force
-}
+    fn is_available(&self, at: u64) -> bool {
+        let Host { is_isolated, volume, .. } = &self.hosts[&at];
+        self.site.is_wanted(at) && !is_isolated && volume.capacity_bytes.is_none() && !volume.truth.is_diverged
+    }
 
-fn is_sound(host: &Host) -> bool {
-    may_vote(host) && !host.volume.truth.is_damaged()
+    fn may_vote(&self, at: u64) -> bool {
+        let Truth { is_rolled_back, is_refused, is_left_out, has_spent_force, .. } = self.hosts[&at].volume.truth;
+        // The operator has to remove a force that is refused. One that is left over must not keep its member out.
+        let refuses_force = self.forces(at) && !has_spent_force && !self.site.machines[&at].has_process();
+        self.is_available(at) && !is_rolled_back && !is_refused && !is_left_out && !refuses_force
+    }
+
+    fn is_sound(&self, at: u64) -> bool {
+        self.may_vote(at) && !self.hosts[&at].volume.truth.is_damaged()
+    }
 }
 
 /// Compares the keys at the newest revision that both have.

@@ -1,4 +1,4 @@
-//! What operators do in a run from a seed: one or two [plots](plot), and a few stray acts in between.
+//! What operators do in a run from a seed: one or two [plots](plot), a few stray acts, and some other faults.
 //!
 //! `A` is one machine, `B` and `C` are each half of the others, and `b` and `c` their first machines.
 //! `N` and `O` are spares, and `R` and `S` those that become replicas.
@@ -100,6 +100,15 @@ const STRAYS: &[&str] = &[
     "0 isolate|- X; 0 force X; 1500 unforce X; 0 connect X",
 ];
 
+/// Each follows an act closely. `X` and `Y` are two of the initial machines.
+const FAULTS: &[&str] = &[
+    "kill|crash-prefix|crash-torn|restart X for 100ms|2s",
+    "pause X for 300ms|2s",
+    "one-way|half-open X->Y for 500ms|2s",
+    "stall X log|store for 500ms|2s",
+];
+const LONGEST_FAULT_MS: u64 = 2_000;
+
 /// Draws the acts, and makes the run last until they have had their effect.
 pub(in crate::world) fn draw(seed: u64, knobs: &mut Knobs) -> Vec<Event> {
     let random = &mut Random::new(seed, Purpose::Schedule);
@@ -115,6 +124,12 @@ pub(in crate::world) fn draw(seed: u64, knobs: &mut Knobs) -> Vec<Event> {
         let stray = format!("3000..{} -; {}", last_ms + 3_000, random.pick(STRAYS));
         let stray = stray.replace('X', &random.between(1, knobs.members).to_string());
         steps.extend(plot::steps(&plot::draw(&stray, random)));
+    }
+    for _ in 0..*random.pick(&[0, 0, 1, 3]) {
+        let (at_ms, x) = (random.pick(&steps).0 / 1_000, random.between(1, knobs.members));
+        let fault = format!("{at_ms}..{} {}; {LONGEST_FAULT_MS} -", at_ms + 2_500, random.pick(FAULTS));
+        let fault = fault.replace('X', &x.to_string()).replace('Y', &(x % knobs.members + 1).to_string());
+        steps.extend(plot::steps(&plot::draw(&fault, random)));
     }
     steps.sort_by_key(|(at_us, _)| *at_us);
     knobs.episode = None;
@@ -143,7 +158,8 @@ pub(in crate::world) fn draw(seed: u64, knobs: &mut Knobs) -> Vec<Event> {
     };
     // `-` is no act, and a small cluster lacks some machines.
     let event = |(at_us, step): (u64, String)| {
-        let line = format!("{} {}", operator::KIND.name, Vec::from_iter(step.split(' ').map(cast)).join(" "));
+        let act = format!("{} {}", operator::KIND.name, Vec::from_iter(step.split(' ').map(cast)).join(" "));
+        let line = if step.contains(" for ") { step } else { act };
         Some(Event { at_us, what: What::Fault(parse_fault(&line, knobs.machines()).ok()?) })
     };
     steps.into_iter().filter_map(event).collect()

@@ -15,44 +15,50 @@ use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::disk::Disk;
 use lockstep_core::sometimes;
 
-use super::Fleet;
-use super::host::{Process, home, machine_at};
+use super::Scene;
 use super::ledger::{Writes, writes_in};
-use crate::world::salvage;
+use crate::world::naming::{home, number_in};
+use crate::world::{Simulation, salvage};
 
-impl Fleet {
+impl Simulation {
     /// The machine `at` is the endpoint. The operator reaches isolated machines, too.
     pub(super) fn recover(&mut self, at: u64) -> Result<(), Box<dyn Error>> {
-        let survey = Survey::take(self, &[format!("http://m{at}:2379")], &[], false)?;
-        let (chosen, best) = (survey.best(), machine_at(&survey.best().url));
+        let scene = self.scene();
+        let survey = Survey::take(&scene, &[format!("http://m{at}:2379")], &[], false)?;
+        let (chosen, best) = (survey.best(), number_in(&survey.best().url));
         survey.check_waiting(chosen.last())?;
         let seen = survey.survivors.iter().map(|one| one.revision).fold(0, i64::max);
         // Some operators give `--force-new-cluster-bump-amount`.
-        let amount = if seen % 4 == 0 { unused_revision(seen, self.unix_ms()) - chosen.revision } else { 0 };
-        let (former, mut answered) = (self.hosts[&best].volume.truth.past.clone(), Writes::new());
-        let members = self.running(at).ok_or("it has not booted")?.membership().members();
-        for host in members.filter(|member| !member.client_urls.is_empty()).map(|member| &self.hosts[&home(member)]) {
-            if !matches!(host.process, Process::Down) && host.volume.truth.past == former {
-                answered.extend(&host.volume.truth.writes);
+        let amount = if seen % 4 == 0 { unused_revision(seen, scene.site.unix_ms()) - chosen.revision } else { 0 };
+        let (former, mut answered) = (scene.hosts[&best].volume.truth.past.clone(), Writes::new());
+        let members = scene.running(at).ok_or("it has not booted")?.membership().members();
+        for other in members.filter(|member| !member.client_urls.is_empty()).map(home) {
+            let truth = &scene.hosts[&other].volume.truth;
+            if scene.answers(other) && truth.past == former {
+                answered.extend(&truth.writes);
             }
         }
-        self.kill(best);
-        self.host(best).order = Some(amount);
-        self.start(best);
-        self.host(best).order = None;
-        self.running(best).ok_or("the chosen member does not start")?;
-        self.host(best).is_replica = false;
-        self.say(best, "is recovered");
-        self.judge(best, |ledger, truth| ledger.recovers(truth, &former, answered));
-        let forced = self.hosts[&best].volume.truth.past.clone();
-        for other in survey.survivors.iter().map(|one| machine_at(&one.url)).filter(|other| *other != best) {
-            self.judge(other, |ledger, truth| truth.is_left_out = ledger.succeeds(&forced, &truth.past));
-            self.running_mut(other).expect("it has survived").is_left_out = true;
-            self.leave(other);
+        self.kill(best, "recovery");
+        self.site.machine(best).flags.order = Some(amount);
+        let started = self.start(best);
+        self.site.note(started);
+        self.site.machine(best).flags.order = None;
+        let mut scene = self.scene();
+        scene.site.running_mut(best).ok_or("the chosen member does not start")?.1.has_replica_flag = false;
+        scene.say(best, "is recovered");
+        scene.judge(best, |ledger, truth| ledger.recovers(truth, &former, answered));
+        let forced = scene.hosts[&best].volume.truth.past.clone();
+        for other in survey.survivors.iter().map(|one| number_in(&one.url)).filter(|other| *other != best) {
+            self.scene().judge(other, |ledger, truth| truth.is_left_out = ledger.succeeds(&forced, &truth.past));
+            self.site.running_mut(other).expect("it has survived").0.is_left_out = true;
+            let left = self.leave(other);
+            self.site.note(left);
         }
         Ok(())
     }
+}
 
+impl Scene<'_> {
     /// `cluster recover --dry-run` at a member without a leader, if all that run are alike in that and in their list.
     /// It must be refused if and only if a majority of the voters runs.
     pub(super) fn audit_recovery(&mut self, at: u64) -> Option<()> {
@@ -60,7 +66,7 @@ impl Fleet {
         let mut running = 0;
         for member in own.membership().members() {
             let host = &self.hosts[&home(member)];
-            if !matches!(host.process, Process::Down) {
+            if self.answers(home(member)) {
                 let peer = self.running(home(member)).filter(|it| it.status().leader == 0)?;
                 let is_alike = peer.local.member_id == member.id && peer.membership().is_stored_as(own.membership());
                 (is_alike && host.volume.truth.past == *past && !member.client_urls.is_empty()).then_some(())?;
@@ -79,16 +85,17 @@ impl Fleet {
         Some(())
     }
 
-    /// Salvages the volume of `at` with the snapshot of `from`. If the volume has no damage, its store counts as
+    /// Salvages the idle volume of `at` with the snapshot of `from`. If the volume has no damage, its store counts as
     /// destroyed. The result becomes the snapshot of `at`, unless the command reports a loss or a doubt.
     pub(super) fn salvage(&mut self, at: u64, from: u64) -> Result<(), Box<dyn Error>> {
-        self.kill(at);
-        let (host, (file, saved)) = (&self.hosts[&at], self.backups.get(&from).ok_or("there is no such snapshot")?);
+        let (host, (file, saved)) =
+            (&self.hosts[&at], self.operator.backups.get(&from).ok_or("there is no such snapshot")?);
         let copy = Arc::new(host.volume.disk.fork());
         if !host.volume.truth.is_damaged() && !host.volume.truth.lacks_values {
             copy.remove(STORE_PATH)?;
         }
-        let (files, mut report) = (Files { disk: copy.clone(), wal_disk: copy, ..host.files() }, Report::default());
+        let (files, mut report) =
+            (Files { disk: copy.clone(), wal_disk: copy, ..self.site.files_of(at) }, Report::default());
         let damaged = salvage::read(&files, &mut report)?;
         let accepted = Accepted { allow_auth_off: true, bump_revision: None };
         let state = match salvage::rebuild(&damaged, Some(file), accepted, &mut report) {
@@ -108,21 +115,31 @@ impl Fleet {
         Ok(self.save(at, view)?)
     }
 
+    /// Whether the client port of this machine answers.
+    fn answers(&self, at: u64) -> bool {
+        let machine = &self.site.machines[&at];
+        (machine.member.is_up() || machine.patient.is_some()) && machine.paused_until_us <= self.site.now_us
+    }
+
     /// As `/lockstep/recovery` answers.
     fn page(&self, url: &str) -> Answer {
-        let (at, host) = (machine_at(url), &self.hosts[&machine_at(url)]);
+        let at = number_in(url);
+        let (machine, files) = (&self.site.machines[&at], self.site.files_of(at));
         let page = |member_id: u64, cluster_id: u64, membership: &Membership| Page {
-            facts: Facts { history: host.files().history().map(|history| history.to_string()), ..Facts::default() },
+            facts: Facts { history: files.history().map(|history| history.to_string()), ..Facts::default() },
             url: url.to_owned(),
             ..Page::of(cluster_id, member_id).with_members(membership)
         };
-        match &host.process {
-            Process::Down => Answer::Closed("connection refused".to_owned()),
-            Process::Waiting(process) => {
+        match (self.running(at).filter(|_| self.answers(at)), machine.patient.as_ref().filter(|_| self.answers(at))) {
+            (None, None) => Answer::Closed("connection refused".to_owned()),
+            (None, Some(patient)) => {
                 let Remains { member_id, cluster_id, last_term, last_index, revision, membership, .. } =
-                    Remains::read(&host.files(), |_| true);
-                let waiting =
-                    Some(Waiting { kind: process.patient.kind(), reason: host.trouble.clone(), ..Waiting::default() });
+                    Remains::read(&files, |_| true);
+                let waiting = Some(Waiting {
+                    kind: patient.repair.kind(),
+                    reason: machine.trouble.clone(),
+                    ..Waiting::default()
+                });
                 Answer::Waiting(Page {
                     last_term,
                     last_index,
@@ -131,8 +148,8 @@ impl Fleet {
                     ..page(member_id, cluster_id, &membership)
                 })
             }
-            Process::Running(it) => {
-                let Remains { last_term, last_index, .. } = Remains::read(&host.files(), |_| true);
+            (Some(it), _) => {
+                let Remains { last_term, last_index, .. } = Remains::read(&files, |_| true);
                 // A learner remembers its dead leader.
                 let is_voter = it.membership().voters().any(|voter| voter.id == it.local.member_id);
                 let has_leader = it.status().leader != 0 && (is_voter || self.leader_of(at).is_some());
@@ -143,7 +160,7 @@ impl Fleet {
     }
 }
 
-impl Prober for Fleet {
+impl Prober for Scene<'_> {
     fn ask(&self, urls: &[String]) -> Vec<Answer> {
         urls.iter().map(|url| self.page(url)).collect()
     }
@@ -157,11 +174,11 @@ impl Prober for Fleet {
     }
 
     fn reads(&self, url: &str) -> bool {
-        self.leader_of(machine_at(url)).is_some()
+        self.leader_of(number_in(url)).is_some()
     }
 
     fn is_linked(&self, urls: &[String], id: &str) -> bool {
-        let mut peers = urls.iter().filter_map(|url| self.running(machine_at(url))).flat_map(|it| it.streams.keys());
+        let mut peers = urls.iter().flat_map(|url| self.site.connected_ms(number_in(url)).into_keys());
         peers.any(|peer| format!("{peer:x}") == id)
     }
 }

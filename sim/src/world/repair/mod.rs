@@ -7,9 +7,6 @@
 //! running    a running member fetches rows, notes its peers, and has itself promoted
 //! ```
 //!
-//! The ID of a member is the number of its machine. So a member that rejoins gets the ID of a spare, and moves there
-//! with its files and its peer URL. Its flags name all members at the time of its start.
-//!
 //! The simulator does not undo flipped bits in these runs. It restarts the affected member so that it notices them.
 //! Crashes, pauses and cut links reach a member during its repair. A third of the repair steps that change a disk are
 //! hit by a power cut, and transfers are interrupted or corrupted. The checker `healing` verifies the outcome, and
@@ -20,9 +17,8 @@
 //! supply each readable row. The pauses, the peers' refusals and repeated losses of one member are tested in
 //! `tests/core/alone/`.
 //!
-//! The simulator takes a new ID from its spares, so a learner that is damaged again before its promotion stays a
-//! learner. The episode `operators` has real IDs, restores and old copies. Only `tests/it/recovery/repair/` tests
-//! tickets.
+//! Without an operator, a new ID is that of a spare, so a learner that is damaged again before its promotion stays a
+//! learner. Only `tests/it/recovery/repair/` tests tickets.
 
 mod helper;
 mod patient;
@@ -31,7 +27,7 @@ mod running;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use lockstep_core::member::boot::{STORE_PATH, WAL_DIR};
+use lockstep_core::member::boot::STORE_PATH;
 use lockstep_core::member::repair::files::Files;
 use lockstep_core::member::repair::helper::{Declined, Helper, later};
 use lockstep_core::member::repair::{Flags, Part};
@@ -42,7 +38,7 @@ use super::events::What;
 use super::process::OPERATOR_US;
 use super::site::{Failure, Site};
 use crate::facts::{Fact, RepairFact};
-use crate::machine::{Machine, Place};
+use crate::machine::Place;
 
 /// The interval at which a request looks whether it can go on.
 const POLL_US: u64 = 50_000;
@@ -122,7 +118,7 @@ impl Simulation {
             _ if self.site.keepers_rest() => {}
             Step::Waiting { member, life, news } => self.patient_hears(member, life, news)?,
             Step::Heard { sponsor, request, is_ok } => self.judge_applicant(sponsor, request, is_ok),
-            Step::Examine(member) => self.site.examine(member),
+            Step::Examine(member) => self.site.watch_healing(member),
         }
         Ok(())
     }
@@ -135,13 +131,13 @@ impl Site {
 
     /// From now on, nobody else repairs this part of the member.
     pub(super) fn needs_repair(&mut self, id: u64, part: Part) {
-        if self.machine(id).needs.replace(part).is_none() {
+        if self.machine(id).needs.replace(part).is_none() && !self.is_operated() {
             self.tell(id, Fact::Repair(RepairFact::Needed));
-            self.examine(id);
+            self.watch_healing(id);
         }
     }
 
-    fn examine(&mut self, id: u64) {
+    fn watch_healing(&mut self, id: u64) {
         let machine = &self.machines[&id];
         if machine.needs.is_none() || matches!(machine.place, Place::Gone | Place::Lost) {
             return;
@@ -159,23 +155,15 @@ impl Site {
 
     pub(super) fn files_of(&self, id: u64) -> Files {
         let disk = Arc::new(self.machines[&id].member.disk().clone());
-        Files { disk: disk.clone(), wal_disk: disk, wal_dir: WAL_DIR.to_owned() }
-    }
-
-    fn connected(&self, id: u64) -> Vec<u64> {
-        self.ids().into_iter().filter(|peer| *peer != id && self.can_ask(id, *peer)).collect()
+        Files { disk: disk.clone(), wal_disk: disk, wal_dir: self.machines[&id].flags.wal_dir.to_owned() }
     }
 
     /// The machine that takes a request which `by` has sent to `url` at `sent_us`. `None` while the request waits for a
     /// link, or for a paused process.
-    fn reach(&self, by: u64, url: &str, sent_us: u64, limit_ms: u64) -> Option<Result<u64, Declined>> {
-        let listens =
-            |machine: &Machine| machine.has_process() && url.starts_with(&format!("http://m{}:", machine.home));
-        let Some((&peer, machine)) = self.machines.iter().find(|(_, machine)| listens(machine)) else {
-            return Some(Err(later("connection refused")));
-        };
-        let limit_ms = match self.network.is_open(by, peer) && self.network.is_open(peer, by) {
-            true if machine.paused_until_us <= self.now_us => return Some(Ok(peer)),
+    fn taker(&self, by: u64, url: &str, sent_us: u64, limit_ms: u64) -> Option<Result<u64, Declined>> {
+        let Some(peer) = self.process_at(url) else { return Some(Err(later("connection refused"))) };
+        let limit_ms = match self.are_linked(by, peer) {
+            true if self.machines[&peer].paused_until_us <= self.now_us => return Some(Ok(peer)),
             true => limit_ms,
             false => limit_ms.min(DIAL_LIMIT_MS),
         };

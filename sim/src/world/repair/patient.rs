@@ -4,26 +4,29 @@
 
 use std::io::Cursor;
 
-use lockstep_core::member::boot::{self, STORE_PATH, WAL_DIR};
-use lockstep_core::member::life_cycle::evidence::Force;
-use lockstep_core::member::life_cycle::{self, Start};
-use lockstep_core::member::membership::guard::Answer;
+use lockstep_core::member::boot::{STORE_PATH, WAL_DIR};
+use lockstep_core::member::life_cycle::evidence::Log;
+use lockstep_core::member::life_cycle::{Seat, Start};
+use lockstep_core::member::membership::guard::Local;
 use lockstep_core::member::repair::Part;
-use lockstep_core::member::repair::boot_repair::{Action, BootRepair, Input, LISTEN_LIMIT_MS, Outcome, Setup, Symptom};
+use lockstep_core::member::repair::boot_repair::{
+    Action, BootRepair, Delay, Input, LISTEN_LIMIT_MS, Outcome, Setup, Symptom,
+};
 use lockstep_core::member::repair::helper::Help;
-use lockstep_core::member::repair::rejoin::{Applicant, Heard, Presence, Verdict};
+use lockstep_core::member::repair::rejoin::{Admission, Applicant, Heard, Presence, Verdict};
 use lockstep_core::sometimes;
-use lockstep_core::wal::Wal;
 
 use super::{POLL_US, Step, demand};
 use crate::disk::{Loss, MemDisk};
 use crate::facts::{Fact, RepairFact};
 use crate::fault::change::peer_url;
-use crate::machine::Place::{Awaited, Gone, Lost, Member, Wiped};
+use crate::machine::Patient;
+use crate::machine::Place::{Awaited, Lost, Member};
 use crate::world::events::What;
+use crate::world::fleet::Deed;
 use crate::world::process::{OPERATOR_US, put_out_fuse};
 use crate::world::site::{Failure, Site};
-use crate::world::{Simulation, guard, transport};
+use crate::world::{Simulation, transport};
 
 /// A power cut is planned for one in so many changes of the disk, within so many operations.
 const CUT_EVERY: u64 = 3;
@@ -39,93 +42,52 @@ pub(in crate::world) enum News {
 }
 
 impl Simulation {
-    /// What a process does before its boot. Returns whether it may boot now.
-    pub(in crate::world) fn prepare_boot(&mut self, id: u64) -> bool {
-        let (flags, files) = (self.site.repair_flags(), self.site.files_of(id));
-        if !flags.auto_repair && !flags.auto_rejoin {
-            return true;
-        }
-        let mut start = Start::examine(self.setup(id), Force::Off);
-        let why = loop {
-            match start.step() {
-                life_cycle::Step::Tidy => match start.tidy() {
-                    Ok(()) => {}
-                    Err(error) => break error.to_string(),
-                },
-                // No disk is rolled back in these runs.
-                life_cycle::Step::Compare { .. } => start.hear_ends(None, &[]),
-                life_cycle::Step::Repair { part, symptom, reason } => {
-                    self.begin_repair(id, part, symptom, &reason);
-                    return false;
-                }
-                life_cycle::Step::Refuse(why) => break why,
-                // A machine here always knows its IDs, so its boot would never report that it has none.
-                _ if !flags.auto_rejoin || Wal::exists(&*files.wal_disk, WAL_DIR).unwrap_or(true) => return true,
-                _ => return self.find_place(id),
-            }
-        };
-        self.patient_ends(id, &why);
-        false
-    }
-
-    /// Returns whether the member asks its peers for help.
-    pub(in crate::world) fn repair_after(&mut self, id: u64, error: &boot::Error) -> bool {
-        let mut start = Start::examine(self.setup(id), Force::Off);
-        start.failed(error);
-        let life_cycle::Step::Repair { part, symptom, reason } = start.step() else { return false };
-        self.begin_repair(id, part, symptom, &reason);
-        true
-    }
-
-    /// Returns whether the member may boot now.
-    fn find_place(&mut self, id: u64) -> bool {
+    /// `--auto-rejoin`, for a member without entries. `owner` is that of an empty log.
+    pub(in crate::world) fn find_place(&mut self, id: u64, owner: Option<u64>, start: Start) {
         if self.repairs.dismissed.remove(&id) && !self.site.was_wiped(id) {
             self.forget_member(id, "files put aside");
         }
-        // A spare has been given its place.
-        if id > self.site.knobs.members && !self.site.was_wiped(id) {
-            return true;
-        }
-        let initial = (id <= self.site.knobs.members).then(|| self.site.local(id));
-        let patient = self.setup(id).empty(initial, None);
-        self.admit_patient(id, patient);
-        false
+        let flags = &self.site.machines[&id].flags;
+        let initial = (!flags.joins).then(|| self.site.initial(id, &flags.named).0);
+        let repair = self.setup(id).empty(initial, owner);
+        self.admit_patient(id, start, repair);
     }
 
-    fn begin_repair(&mut self, id: u64, part: Part, symptom: Symptom, reason: &str) {
+    pub(in crate::world) fn begin_repair(
+        &mut self,
+        id: u64,
+        start: Start,
+        part: Part,
+        symptom: Symptom,
+        reason: &str,
+    ) -> Result<(), Failure> {
         let setup = self.setup(id);
         self.site.say(&format!("{id:x} asks for a repair: {reason}"));
         let machine = &self.site.machines[&id];
         let (options, harm) = (machine.member.setup().boot_config(id).wal, machine.harm);
         self.site.tell(id, Fact::Repair(RepairFact::Begins { reason, is_harmed: harm.store || harm.log }));
         match setup.damaged(part, symptom, options) {
-            Ok(patient) => {
-                let keeps_log = patient.local().is_some();
+            Ok(repair) => {
+                let keeps_log = repair.local().is_some();
                 let store_suffices = !harm.log && setup.flags.auto_repair && setup.files.peers().is_some();
-                self.site.note(demand(keeps_log || !store_suffices, id, "a sound log is given up"));
                 self.site.needs_repair(id, if keeps_log { Part::Store } else { Part::Log });
-                self.admit_patient(id, patient);
+                self.admit_patient(id, start, repair);
+                demand(keeps_log || !store_suffices, id, "a sound log is given up")
             }
-            Err(error) => self.patient_ends(id, &error.to_string()),
+            Err(error) => self.patient_ends(id, Some(start), &error.to_string()),
         }
     }
 
-    /// The flags of a new process.
+    /// That of a new process.
     pub(super) fn setup(&mut self, id: u64) -> Setup {
         self.repairs.lives += 1;
-        let site = &self.site;
-        let named = |id: u64| (format!("m{id}"), vec![peer_url(site.machines[&id].home)]);
-        let is_other = |other: &u64| *other != id && matches!(site.machines[other].place, Member | Wiped);
-        let ((name, peer_urls), others) = (named(id), site.ids().into_iter().filter(is_other).map(named).collect());
-        let (nonce, is_replica) = (self.repairs.lives, site.has_replica_flag(id));
-        let applicant = Applicant { name, peer_urls, nonce, is_replica, ..Applicant::default() };
-        Setup { flags: site.repair_flags(), files: site.files_of(id), applicant, others }
+        self.site.setup(id, self.repairs.lives)
     }
 
-    fn admit_patient(&mut self, id: u64, patient: BootRepair) {
-        self.tell_patient(id, patient.presence().nonce, 0, News::Input(Input::Due));
+    fn admit_patient(&mut self, id: u64, start: Start, repair: BootRepair) {
+        self.tell_patient(id, repair.presence().nonce, 0, News::Input(Input::Due));
         let machine = self.site.machine(id);
-        (machine.patient, machine.paused_until_us) = (Some(patient), 0);
+        (machine.patient, machine.paused_until_us) = (Some(Box::new(Patient { start, repair })), 0);
     }
 
     pub(super) fn tell_patient(&mut self, member: u64, life: u64, wait_us: u64, news: News) {
@@ -134,7 +96,7 @@ impl Simulation {
 
     pub(super) fn patient_hears(&mut self, id: u64, life: u64, news: News) -> Result<(), Failure> {
         let machine = &self.site.machines[&id];
-        if machine.patient.as_ref().is_none_or(|patient| patient.presence().nonce != life) {
+        if machine.patient.as_ref().is_none_or(|patient| patient.repair.presence().nonce != life) {
             return Ok(());
         }
         let (input, term) = match news {
@@ -157,23 +119,36 @@ impl Simulation {
             }
             News::Input(input) => (input, 0),
         };
-        let now = self.site.clock_of(id);
-        let heard = if let Input::Heard(heard) = &input { heard.clone() } else { Vec::new() };
+        if matches!(input, Input::Due) {
+            self.site.ask_replicas(id);
+        }
+        let (now, is_operated) = (self.site.clock_of(id), self.site.is_operated());
+        let has_other_reason = is_operated || !self.site.cluster.belongs(id);
+        let Patient { start, repair } = self.site.machine(id).patient.as_deref_mut().expect("just found");
+        // The owner of an empty log has forgotten nothing. With an operator, answers may be of another cluster.
+        let is_judged = !is_operated && start.evidence().log != Log::Present;
+        let heard = if let (Input::Heard(heard), true) = (&input, is_judged) { heard.clone() } else { Vec::new() };
         // The component `patient` judges the pauses, and when a member that asks for a store gives up.
-        let keeps_log = self.site.machines[&id].patient.as_ref().is_some_and(|patient| patient.local().is_some());
         let must_end = matches!(input, Input::Verdict(Verdict::Refused(_)));
-        let may_end = must_end || keeps_log || !self.site.cluster.belongs(id);
-        let action = self.site.machine(id).patient.as_mut().expect("just found").step(now, input);
+        let may_end = must_end || repair.local().is_some() || has_other_reason;
+        let action = repair.step(now, input);
         judge_survey(id, &heard, &action)?;
         match action {
-            _ if self.site.machines[&id].member.disk().crashed() => self.patient_ends(id, "the power fails"),
-            Action::End(Ok(outcome)) => return self.finish_repair(id, outcome, term),
+            _ if self.site.machines[&id].member.disk().crashed() => self.patient_ends(id, None, "the power fails")?,
             Action::End(Err(_)) if !may_end => return demand(false, id, "a member gives up on absent peers"),
-            Action::End(Err(why)) => self.patient_ends(id, &why),
+            Action::End(outcome) => {
+                let start = self.site.machine(id).patient.take().expect("just found").start;
+                match outcome {
+                    Ok(outcome) => self.finish_repair(id, start, outcome, term)?,
+                    Err(why) => self.patient_ends(id, Some(start), &why)?,
+                }
+            }
             Action::Pause { pause_ms, why } => {
                 demand(!must_end, id, "a member waits although it was refused")?;
                 put_out_fuse(&mut self.site, id);
-                self.site.say(&format!("{id:x} waits for {pause_ms}ms: {why:?}"));
+                if let Delay::Peers(reason) | Delay::Transfer { reason, .. } = why {
+                    self.site.report(id, &format!("waits: {reason}"));
+                }
                 // No run outlasts the longest pauses, so these end with the faults.
                 let most_us = (self.site.knobs.safety_ms * 1_000).saturating_sub(self.site.now_us).max(4_000_000);
                 self.tell_patient(id, life, most_us.min(pause_ms * 1_000), News::Input(Input::Due));
@@ -185,7 +160,7 @@ impl Simulation {
 
     /// `None` if the request has to wait.
     fn deliver_request(&mut self, id: u64, life: u64, request: &Action, sent_us: u64) -> Option<()> {
-        let reach = |url, help: Help| self.site.reach(id, url, sent_us, help.limit_ms());
+        let reach = |url, help: Help| self.site.taker(id, url, sent_us, help.limit_ms());
         let taken = match request {
             Action::Listen(peers) => {
                 let heard = peers.iter().map(|urls| self.site.listen(id, urls, sent_us)).collect::<Option<_>>()?;
@@ -196,7 +171,11 @@ impl Simulation {
                 reach(url, Help::Store)?.and_then(|peer| self.give_store(peer, id, life, question))
             }
             Action::Apply { url, applicant } => {
-                reach(url, Help::Rejoin)?.and_then(|peer| self.apply_at(peer, id, applicant.clone()))
+                let machine = &self.site.machines[&id];
+                let taken_bytes = || machine.member.disk().used() + self.site.knobs.segment_bytes;
+                let free_bytes = machine.flags.capacity_bytes.map(|bytes| bytes.saturating_sub(taken_bytes()));
+                let applicant = Applicant { free_bytes, ..applicant.clone() };
+                reach(url, Help::Rejoin)?.and_then(|peer| self.apply_at(peer, id, applicant))
             }
             Action::Pause { .. } | Action::End(_) => unreachable!("no request"),
         };
@@ -207,37 +186,43 @@ impl Simulation {
     }
 
     /// `term` is that of the peer that has given its store.
-    fn finish_repair(&mut self, id: u64, outcome: Outcome, term: u64) -> Result<(), Failure> {
-        self.site.machine(id).patient = None;
+    fn finish_repair(&mut self, id: u64, mut start: Start, outcome: Outcome, term: u64) -> Result<(), Failure> {
         let (files, disk) = (self.site.files_of(id), self.site.machines[&id].member.disk().clone());
         let mut replaced = disk.files();
         let done = match outcome {
-            Outcome::Bootstrap => return self.keep_id(id, true),
-            Outcome::Enter { place, .. } if place.member_id == id => return self.keep_id(id, false),
-            Outcome::Enter { place, .. } => return self.enter(id, place.member_id),
+            Outcome::Bootstrap => return self.keep_id(id, None, true),
+            Outcome::Enter { is_initial: true, .. } => return self.keep_id(id, None, false),
+            Outcome::Enter { place: Admission { member_id, cluster_id, members }, .. } => {
+                let seat = Seat::listed(Local { member_id, cluster_id }, members);
+                let stays = member_id == id || self.site.is_operated();
+                return if stays { self.keep_id(id, Some(seat), false) } else { self.enter(id, seat) };
+            }
             Outcome::Fetched { index, .. } => {
                 self.site.say(&format!("{id:x} has fetched the store of entry {index}"));
                 self.site.tell(id, Fact::Repair(RepairFact::Fetched { term }));
+                self.observe(id, Deed::HasFetched);
                 let machine = self.site.machine(id);
                 replaced.retain(|path| path == STORE_PATH && machine.stored > 0);
-                files.forget_damage().inspect(|()| machine.harm.store &= machine.damaged > 0)
+                start.end_repair().inspect(|()| machine.harm.store &= machine.damaged > 0 || machine.is_operated)
             }
             Outcome::Postponed => {
                 replaced.clear();
                 Ok(())
             }
             Outcome::PutAside | Outcome::Discard => {
-                self.site.say(&format!("{id:x} puts its files aside"));
-                self.repairs.dismissed.insert(id);
+                let keeps = outcome == Outcome::PutAside;
+                self.site.say(&format!("{id:x} {}", if keeps { "puts its files aside" } else { "deletes its files" }));
+                self.observe(id, Deed::GivesUp { keeps });
+                self.repairs.dismissed.extend((!self.site.is_operated()).then_some(id));
                 self.plan_cut(id);
                 replaced.retain(|path| path == STORE_PATH || path.starts_with(WAL_DIR) && path.ends_with(".seg"));
-                replaced.retain(|_| outcome == Outcome::PutAside || !disk.is_limited());
-                if outcome == Outcome::PutAside { files.put_aside() } else { files.discard() }
+                replaced.retain(|_| keeps || !disk.is_limited());
+                if keeps { files.put_aside() } else { files.discard() }
             }
         };
-        if let Err(error) = done {
-            self.patient_ends(id, &error.to_string());
-            return Ok(());
+        let ended = start.end_repair();
+        if let Err(error) = done.and(ended) {
+            return self.patient_ends(id, None, &error.to_string());
         }
         let is_kept = |path| disk.files().contains(&format!("damaged/{path}"));
         demand(replaced.iter().all(is_kept), id, "a damaged file is not kept")?;
@@ -245,10 +230,10 @@ impl Simulation {
         self.start(id)
     }
 
-    /// The member starts under the ID that it has always had.
-    fn keep_id(&mut self, id: u64, founds: bool) -> Result<(), Failure> {
+    /// The member starts on its own machine; without a seat, as an initial one.
+    fn keep_id(&mut self, id: u64, seat: Option<Seat>, founds: bool) -> Result<(), Failure> {
         if !self.site.was_wiped(id) {
-            return self.boot_member(id);
+            return if let Some(seat) = seat { self.join(id, seat) } else { self.bootstrap(id, &[]) };
         }
         self.site.tell(id, Fact::Repair(RepairFact::Returns { founds }));
         // It has never published its attributes: the limit that the fault model names.
@@ -256,7 +241,9 @@ impl Simulation {
         Ok(())
     }
 
-    fn enter(&mut self, id: u64, new: u64) -> Result<(), Failure> {
+    /// The member moves to the machine whose number is its new ID.
+    fn enter(&mut self, id: u64, seat: Seat) -> Result<(), Failure> {
+        let new = seat.local.member_id;
         let stays_learner = !self.repairs.aspirants.contains(&new);
         if self.site.machines[&new].place != Awaited {
             self.site.tell(new, Fact::Repair(RepairFact::Returns { founds: false }));
@@ -266,7 +253,9 @@ impl Simulation {
         self.site.say(&format!("{id:x} rejoins as {new:x}"));
         self.site.tell(id, Fact::Repair(RepairFact::Enters { id: new, stays_learner }));
         let (old, disk, home) = (self.site.machines[&id].member.disk(), MemDisk::new(), self.site.machines[&id].home);
-        for path in old.files().iter().filter(|path| path.starts_with("member/")) {
+        // A server would put an empty log aside at its next boot.
+        for path in old.files().iter().filter(|path| path.starts_with("member/") && self.site.machines[&id].has_entries)
+        {
             let is_old = [".seg", ".spare", "/db", "damage.json"].iter().any(|end| path.ends_with(end));
             demand(!is_old, id, "a new member inherits files")?;
             old.contents(path).and_then(|contents| disk.plant(path, &contents)).expect("a file of this disk");
@@ -277,8 +266,7 @@ impl Simulation {
         machine.member.has_replica_flag = has_replica_flag;
         (machine.place, machine.home) = (Member, home);
         machine.member.replace_disk(disk);
-        self.site.start_after(new, 0);
-        Ok(())
+        self.join(new, seat)
     }
 
     fn plan_cut(&mut self, id: u64) {
@@ -290,47 +278,37 @@ impl Simulation {
         }
     }
 
-    /// A supervisor starts the process again, unless its member has been removed.
-    fn patient_ends(&mut self, id: u64, reason: &str) {
-        self.site.say(&format!("{id:x} is not repaired: {reason}"));
-        let files = self.site.files_of(id);
-        if !files.damage().is_some_and(|damage| damage.forbids_boot()) {
-            let _ = files.forget_damage();
+    fn patient_ends(&mut self, id: u64, start: Option<Start>, reason: &str) -> Result<(), Failure> {
+        let _ = start.map(|mut start| start.end_repair());
+        let is_cut = self.site.machines[&id].member.disk().crashed();
+        sometimes!(is_cut, "power cut during a repair");
+        if !is_cut {
+            put_out_fuse(&mut self.site, id);
         }
-        let machine = self.site.machine(id);
-        machine.patient = None;
-        if machine.member.disk().crashed() {
-            sometimes!("power cut during a repair");
-            let (loss, down_us) = machine.fuse.take().unwrap_or((Loss::Everything, OPERATOR_US));
-            return self.crash(id, loss, down_us);
-        }
-        put_out_fuse(&mut self.site, id);
-        if self.site.cluster.belongs(id) || self.site.was_wiped(id) {
-            self.site.start_after(id, OPERATOR_US);
-        } else {
-            self.retire(id, Gone, "removed");
-        }
+        self.exit(id, &format!("is not repaired: {reason}"), None)
     }
 }
 
 impl Site {
     /// What the machine `by` hears at the first of these URLs that answers. `None` while it waits.
-    pub(super) fn listen(&self, by: u64, urls: &[String], sent_us: u64) -> Option<Heard> {
+    fn listen(&self, by: u64, urls: &[String], sent_us: u64) -> Option<Heard> {
         for url in urls {
-            let Ok(peer) = self.reach(by, url, sent_us, LISTEN_LIMIT_MS)? else { continue };
-            if let Some(patient) = &self.machines[&peer].patient {
-                return Some(Heard::Applicant(patient.presence()));
-            }
-            let history = self.machines[&peer].member.membership().map(|it| it.history()).unwrap_or_default();
-            match guard::answer_of(self, peer, by) {
-                Answer::Cluster { cluster_id, members } => {
-                    return Some(Heard::Cluster { cluster_id, members, history });
-                }
-                Answer::NoMembers => return Some(Heard::Newcomer),
-                Answer::Silent => {}
+            let heard = self.taker(by, url, sent_us, LISTEN_LIMIT_MS)?.map_or(Heard::Silent, |_| self.hear(by, url));
+            if heard != Heard::Silent {
+                return Some(heard);
             }
         }
         Some(Heard::Silent)
+    }
+
+    /// An operator names the replicas in `--replica-peer-urls` of the initial machines.
+    fn ask_replicas(&mut self, id: u64) {
+        let is_named = |other: &u64| *other != id && id <= self.knobs.members && self.has_replica_flag(*other);
+        let urls = Vec::from_iter(self.ids().into_iter().filter(|it| self.is_operated() && is_named(it)).map(peer_url));
+        let heard = Vec::from_iter(urls.iter().map(|url| self.hear(id, url)));
+        if let Some(patient) = self.machine(id).patient.as_mut().filter(|patient| patient.repair.may_bootstrap()) {
+            patient.repair.hear_replicas(&urls, &heard);
+        }
     }
 }
 

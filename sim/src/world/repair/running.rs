@@ -1,12 +1,13 @@
 //! What a running member does for its repair: carries out the actions of the core's [`Rounds`].
 
 use lockstep_core::member::boot::STORE_PATH;
+use lockstep_core::member::life_cycle::force::spends_flag;
 use lockstep_core::member::life_cycle::{Ending, record_stop};
-use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::history::History;
+use lockstep_core::member::membership::{Member, reconfigure};
 use lockstep_core::member::repair::files::Peers;
 use lockstep_core::member::repair::helper::{Help, Helper};
-use lockstep_core::member::repair::rejoin::PROMOTION_PAUSE_MS;
+use lockstep_core::member::repair::rejoin::{PROMOTION_PAUSE_MS, is_to_be_promoted};
 use lockstep_core::member::repair::rounds::{Action, Cluster, Outcome, Rounds};
 use lockstep_core::member::repair::rows::Question;
 use lockstep_core::member::repair::{Cause, Part};
@@ -16,9 +17,10 @@ use lockstep_core::sometimes;
 
 use super::{POLL_US, demand};
 use crate::facts::{Fact, RepairFact};
-use crate::fault::change::{self, Change};
+use crate::fault::change::{self, Change, peer_url};
 use crate::world::Simulation;
 use crate::world::events::What;
+use crate::world::fleet::Deed;
 use crate::world::site::Site;
 
 const UNASKED: &str = "the rows of a connected peer are not fetched";
@@ -47,9 +49,9 @@ pub(in crate::world) enum Chore {
 impl Simulation {
     pub(in crate::world) fn start_chores(&mut self, id: u64) {
         let flags = self.site.repair_flags();
-        self.repairs.helpers.insert(id, Helper::new(id, flags));
+        self.repairs.helpers.insert(id, Helper::new(self.site.id_at(id), flags));
         self.repairs.keepers.insert(id, Keeper { rounds: Rounds::new(true), ..Keeper::default() });
-        if flags.auto_repair || flags.auto_rejoin {
+        if flags.auto_repair || flags.auto_rejoin || self.site.is_operated() {
             self.next_chore(id, 1, Chore::Upkeep);
         }
         if flags.auto_repair {
@@ -64,7 +66,9 @@ impl Simulation {
                 self.keep_notes(id);
                 self.seek_promotion(id);
                 self.inspect_store(id, &view);
-                self.judge_handover(id, &view);
+                if !self.site.is_operated() {
+                    self.judge_handover(id, &view);
+                }
                 self.next_chore(id, PROMOTION_PAUSE_MS * 1_000, Chore::Upkeep);
             }
             Chore::Round => {
@@ -82,12 +86,13 @@ impl Simulation {
                 self.mend(id, action);
             }
             Chore::Ask(peer, question, sent_us) => {
-                let Some(reached) = self.site.reach(id, &peer.peer_urls[0], sent_us, Help::Rows.limit_ms()) else {
+                let Some(reached) = self.site.taker(id, &peer.peer_urls[0], sent_us, Help::Rows.limit_ms()) else {
                     return self.next_chore(id, POLL_US, Chore::Ask(peer, question, sent_us));
                 };
                 let theirs = reached.as_ref().ok().and_then(|at| self.site.machines[at].member.view());
                 let intact = theirs.as_ref().filter(|it| it.known_damage() == 0).map(|_| peer.id);
-                let is_reliable = self.site.knobs.flaky_every == 0 && self.site.machines[&peer.id].damaged == 0;
+                let is_reliable = self.site.knobs.flaky_every == 0
+                    && reached.as_ref().is_ok_and(|at| self.site.machines[at].damaged == 0);
                 let answer = reached.and_then(|at| self.give_rows(at, id, &question)).map_err(|why| why.to_string());
                 let keeper = self.repairs.keepers.get_mut(&id).expect("the member has booted");
                 keeper.intact.iter_mut().for_each(|ids| ids.extend(intact));
@@ -95,7 +100,7 @@ impl Simulation {
                 let has_row = theirs.is_some_and(|it| !it.rows_at(keeper.wanted.clone(), 1).is_empty());
                 keeper.unasked.retain(|other| *other != peer.id || has_row);
                 let (rows, action) = keeper.rounds.answered(cluster(&self.site, id), answer);
-                self.site.say(&format!("{id:x} has fetched {rows} rows from {:x}", peer.id));
+                self.site.say(&format!("{id:x} has fetched {rows} rows from {:x}", self.site.home_of(peer.id)));
                 self.mend(id, action);
             }
         }
@@ -103,10 +108,10 @@ impl Simulation {
 
     /// A process is about to end. Returns whether the next one repairs the cause.
     pub(in crate::world) fn note_damage(&mut self, id: u64, cause: Cause, reason: &str) -> bool {
-        let Some(damage) = cause.damage(reason) else { return false };
         let files = self.site.files_of(id);
         let is_noted =
             record_stop(self.site.repair_flags(), &files, cause, reason).is_ok_and(|it| it == Ending::Restart);
+        let Some(damage) = cause.damage(reason) else { return false };
         // The note may be in place although its last sync has failed.
         if is_noted || files.damage().is_some() {
             self.site.needs_repair(id, damage.part);
@@ -122,26 +127,40 @@ impl Simulation {
         self.repairs.keepers.get_mut(&id).expect("the member has booted")
     }
 
-    fn keep_notes(&mut self, id: u64) {
-        let membership = self.site.machines[&id].member.membership().filter(|it| it.member(id).is_some());
-        let notes = membership.map(|it| (it.history(), Peers::of(id, self.site.local(id).cluster_id, it)));
-        if let Some((history, peers)) = notes.filter(|notes| self.repairs.keepers[&id].noted.as_ref() != Some(notes)) {
-            let files = self.site.files_of(id);
-            let written = files.set_history(history).and_then(|()| files.set_peers(&peers));
-            self.keeper(id).noted = written.ok().map(|()| (history, peers));
-        }
+    /// After each change of the members, and again if that has failed.
+    pub(in crate::world) fn keep_notes(&mut self, id: u64) -> Option<()> {
+        let (site, flags) = (&self.site, self.site.repair_flags());
+        let running = site.running(id).filter(|_| site.has_guards || flags.auto_repair)?;
+        let (local, membership) = (running.local, running.membership());
+        membership.member(local.member_id)?;
+        let peers = Peers {
+            has_force_flag: Some(running.has_force_flag && spends_flag(local.member_id, membership)),
+            advertised: vec![peer_url(site.machines[&id].home)],
+            ..Peers::of(local.member_id, local.cluster_id, membership)
+        };
+        let notes =
+            Some((membership.history(), peers)).filter(|it| self.repairs.keepers[&id].noted.as_ref() != Some(it))?;
+        let files = site.files_of(id);
+        let written = files.set_history(notes.0).and_then(|()| files.set_peers(&notes.1));
+        self.keeper(id).noted = written.ok().map(|()| notes);
+        Some(())
     }
 
-    /// A member that has applied its own attributes has caught up. The fault budget does not see this change coming,
-    /// so a member with a faulty disk waits.
-    fn seek_promotion(&mut self, id: u64) {
-        let machine = &self.site.machines[&id];
-        let own = machine.member.membership().and_then(|membership| membership.member(id));
-        let is_due = own.is_some_and(|own| own.is_learner && own.is_started()) && !machine.has_damage();
-        let leader = machine.member.status().map_or(0, |status| status.leader);
-        if is_due && self.repairs.aspirants.contains(&id) && self.site.can_ask(id, leader) {
-            self.change_membership(leader, Change { what: change::What::Promote, member: id });
+    /// The fault budget does not see this change coming, so a member with a faulty disk waits.
+    fn seek_promotion(&mut self, id: u64) -> Option<()> {
+        let running = self.site.running(id).filter(|running| running.publications.is_none())?;
+        let own = running.membership().member(running.local.member_id)?;
+        sometimes!(running.is_replica() && self.site.is_operated(), "judged: fleet's replica stays a learner");
+        let aspires = own.is_learner && self.repairs.aspirants.contains(&own.id);
+        let member = (aspires || is_to_be_promoted(running.local.cluster_id, own)).then_some(own.id)?;
+        self.observe(id, Deed::SeeksPromotion);
+        let leader = self.site.promoter(id).filter(|_| !self.site.machines[&id].has_damage())?;
+        if self.site.is_operated() {
+            self.site.propose(leader, &reconfigure::Change::Promote { id: member, is_ready: true }, false).ok()?;
+        } else {
+            self.change_membership(leader, Change { what: change::What::Promote, member });
         }
+        Some(())
     }
 
     fn mend(&mut self, id: u64, action: Action) {
@@ -163,10 +182,10 @@ impl Simulation {
                 sometimes!("judged: restart for a store");
                 let intact = self.keeper(id).intact.take();
                 self.site.note(demand(intact.is_some(), id, "a store is fetched where rows suffice"));
-                let Cluster { leader, membership, .. } = cluster(&self.site, id);
+                let Cluster { member_id, leader, membership } = cluster(&self.site, id);
                 let others =
                     membership.voters().filter(|voter| intact.iter().any(|ids| ids.contains(&voter.id))).count();
-                let is_dispensable = leader != id && 2 * others > membership.voters().count();
+                let is_dispensable = leader != member_id && 2 * others > membership.voters().count();
                 self.site.note(demand(is_dispensable, id, "a member restarts that the cluster needs"));
                 if self.note_damage(id, Cause::DamagedStore, reason) {
                     self.stop(id, 0);
@@ -216,12 +235,13 @@ impl Simulation {
             }
             self.site.say(&format!("{id:x} is sound again"));
             self.site.tell(id, Fact::Repair(RepairFact::Sound));
+            self.observe(id, Deed::IsSound);
         }
     }
 }
 
-fn cluster(site: &Site, member_id: u64) -> Cluster<'_> {
-    let member = &site.machines[&member_id].member;
+fn cluster(site: &Site, at: u64) -> Cluster<'_> {
+    let member = &site.machines[&at].member;
     let (status, membership) = member.status().zip(member.membership()).expect("it runs");
-    Cluster { member_id, leader: status.leader, membership }
+    Cluster { member_id: member.id(), leader: status.leader, membership }
 }

@@ -1,0 +1,321 @@
+//! Shows the ledger what processes do. Without an operator, none of this has an effect.
+
+use lockstep_core::member::membership::Membership;
+use lockstep_core::member::membership::reconfigure::Change;
+use lockstep_core::member::raft::Role;
+use lockstep_core::member::ready::Awaited;
+use lockstep_core::member::repair::Cause;
+use lockstep_core::mvcc::View;
+use lockstep_core::ports::clock::Instant;
+use lockstep_core::sometimes;
+use lockstep_proto::etcdserverpb::RevisionSkip;
+use lockstep_proto::raftpb::MessageType::{MsgApp, MsgAppResp, MsgHeartbeat, MsgSnap, MsgVote, MsgVoteResp};
+use lockstep_proto::raftpb::{Entry, EntryType, Message};
+
+use super::Scene;
+use super::host::Process;
+use super::jobs::Jobs;
+use super::ledger::{Past, writes_in, writes_up_to};
+use crate::check::request_of;
+use crate::fault::change::peer_url;
+use crate::limits::Circumstance;
+use crate::machine::Place;
+use crate::member::Event;
+use crate::world::Simulation;
+use crate::world::events::What;
+use crate::world::naming::home;
+
+/// A member gets requests, and is surveyed, once in so many ticks.
+const REQUEST_TICKS: u64 = 7;
+const SURVEY_TICKS: u64 = 25;
+
+/// What a process does, in the order of its life. Other machines are named by number.
+#[derive(Clone, Copy)]
+pub(in crate::world) enum Deed<'a> {
+    Starts,
+    /// It takes its files for no old copy any more.
+    DropsMarker,
+    /// It has no entries, and looks for its cluster.
+    IsEmpty,
+    /// A peer answers its request for a repair.
+    IsAnswered {
+        by: u64,
+    },
+    HasFetched,
+    /// It begins to put its files aside, or to delete them.
+    GivesUp {
+        keeps: bool,
+    },
+    Bootstraps,
+    /// It has opened log and store, and asked the original of a clone.
+    Opens {
+        may_run: bool,
+        forces: bool,
+    },
+    Boots {
+        forces: bool,
+    },
+    /// It has applied its own attributes.
+    Publishes,
+    Ticks,
+    /// Its consensus gets this message.
+    Hears(&'a Message),
+    /// One of its stages has done a step.
+    HasWorked,
+    LosesStream,
+    /// It has no damage any more.
+    IsSound,
+    SeeksPromotion,
+    Sponsors {
+        applicant: u64,
+        change: &'a Change,
+    },
+    /// It is stopped, because its member ran before.
+    IsRefused,
+    /// It believes a peer that calls it removed.
+    IsDismissed {
+        by: u64,
+    },
+    Exits(&'a str),
+    /// A fault other than the operator has struck, and lasts so long. No machine is named.
+    Suffers {
+        for_us: u64,
+    },
+}
+
+impl Simulation {
+    pub(in crate::world) fn observe(&mut self, at: u64, deed: Deed) {
+        let Some(fleet) = &mut self.fleet else { return };
+        fleet.at(&mut self.site).observe(at, deed);
+        if let Deed::Ticks = deed {
+            self.remove_surplus(at);
+        }
+    }
+
+    /// Returns the event, unless it is only for a client of the fleet.
+    pub(in crate::world) fn pass_fleet(&mut self, at: u64, event: Event) -> Option<Event> {
+        let Some(fleet) = &mut self.fleet else { return Some(event) };
+        let mut scene = fleet.at(&mut self.site);
+        if let Event::Watch(told) = event {
+            scene.answer_watch(at, told.response);
+            return None;
+        }
+        scene.see(at, &event);
+        Some(event)
+    }
+}
+
+impl Scene<'_> {
+    fn observe(&mut self, at: u64, deed: Deed) -> Option<()> {
+        match deed {
+            Deed::Starts => {
+                self.objection_to_force(at);
+                let flags = &self.site.machines[&at].flags;
+                let has_force = flags.forces || flags.order.is_some();
+                self.host(at).volume.truth.has_spent_force &= has_force;
+            }
+            Deed::DropsMarker => {
+                let is_shared = self.hosts.iter().any(|it| *it.0 != at && it.1.volume.truth.is_rolled_back);
+                self.judge(at, |ledger, truth| ledger.forgets_old_copy(truth, is_shared));
+            }
+            Deed::IsEmpty => {
+                if let Some((sponsor, keeps)) = self.host(at).volume.truth.yields_to.take() {
+                    let elsewhere = self.readable(|other| other != at);
+                    self.judge(at, |ledger, truth| ledger.gives_up(truth, &sponsor, &elsewhere));
+                    let volume = &mut self.host(at).volume;
+                    volume.truth.is_crowded = keeps && volume.capacity_bytes.is_some();
+                }
+                let is_initial = !self.site.machines[&at].flags.joins;
+                sometimes!(is_initial && self.witness(at).is_some(), "judged: fleet's empty member is beside data");
+            }
+            Deed::IsAnswered { by } => self.host(at).helper = self.hosts[&by].volume.truth.past.clone(),
+            Deed::HasFetched => {
+                let helper = self.hosts[&at].helper.clone();
+                self.judge(at, |ledger, truth| ledger.fetches(truth, &helper));
+            }
+            Deed::GivesUp { keeps } => {
+                self.host(at).volume.truth.yields_to = Some((self.hosts[&at].helper.clone(), keeps))
+            }
+            Deed::Bootstraps => self.host(at).volume.truth.witness = self.witness(at),
+            Deed::Opens { may_run, .. } if self.hosts[&at].volume.truth.original.is_some() => {
+                self.stop_clone(at, may_run)?
+            }
+            Deed::Opens { forces, .. } => {
+                let place = self.objection_to_force(at).filter(|_| forces)?;
+                self.judge(at, |ledger, _| ledger.object(place, "is forced into a cluster of its own"));
+            }
+            Deed::Boots { forces } => self.boots(at, forces)?,
+            Deed::Publishes => {
+                let running = self.running(at)?;
+                let (local, membership) = (running.local, running.membership());
+                let is_ready = Awaited::of(local, &[peer_url(at)], running.joins, membership) != Awaited::Promotion;
+                let is_learner = membership.member(local.member_id)?.is_learner && !running.is_replica();
+                self.judge(at, |ledger, truth| ledger.publishes(truth, is_ready && is_learner));
+            }
+            Deed::Ticks => self.tick(at)?,
+            Deed::Hears(message) => {
+                let leads = matches!(message.r#type(), MsgApp | MsgHeartbeat | MsgSnap);
+                (leads && message.term() >= self.running(at)?.status().term).then_some(())?;
+                let leader = self.hosts[&self.site.home_of(message.from())].sent_as.clone();
+                if leader != Past::Empty {
+                    self.judge(at, |ledger, truth| ledger.follows(truth, &leader));
+                }
+                self.host(at).process.leader = leader;
+            }
+            Deed::HasWorked => {
+                self.host(at).sent_as = self.hosts[&at].volume.truth.past.clone();
+                self.show_writes(at);
+                self.check_log(at);
+            }
+            Deed::LosesStream => {
+                let commit = self.running(at)?.status().commit;
+                self.host(at).process.jobs.breaks.push(commit);
+            }
+            Deed::IsSound => self.host(at).volume.truth.lacks_values = false,
+            Deed::SeeksPromotion => {
+                self.running(at).filter(|learner| learner.is_replica())?;
+                self.judge(at, |ledger, _| {
+                    ledger.object("automation gives a replica a vote", "asks for its promotion")
+                });
+            }
+            Deed::Sponsors { applicant, change } => {
+                // One member of two is no minority, and that is how clusters grow.
+                let homes = Vec::from_iter(self.running(at)?.membership().members().map(home));
+                let (flags, is_spare) = (&self.site.machines[&applicant].flags, applicant > self.site.knobs.members);
+                let shared = flags.named.iter().filter(|named| homes.contains(named)).count();
+                let is_outsider = is_spare && !flags.joins && shared == 1 && homes.len().min(flags.named.len()) > 2;
+                self.judge(at, |ledger, truth| ledger.sponsors(truth, change, is_outsider));
+            }
+            Deed::IsRefused => self.judge(at, |_, truth| truth.is_refused |= truth.has_voted),
+            Deed::IsDismissed { by } => {
+                let by = self.hosts[&by].volume.truth.past.clone();
+                self.judge(at, |ledger, truth| ledger.is_dismissed(truth, &by));
+            }
+            Deed::Exits(why) => self.judge(at, |ledger, truth| ledger.exits(truth, why)),
+            Deed::Suffers { for_us } => self.suffer(for_us),
+        }
+        Some(())
+    }
+
+    fn see(&mut self, at: u64, event: &Event) -> Option<()> {
+        match event {
+            Event::Send(message) => {
+                let has_empty_leader = self.hosts[&at].process.leader == Past::Empty;
+                self.judge(at, |ledger, truth| match message.r#type() {
+                    _ if message.reject() => {}
+                    MsgVote | MsgVoteResp => ledger.votes(truth),
+                    MsgAppResp if message.index() > 0 && has_empty_leader => ledger.follows(truth, &Past::Empty),
+                    _ => {}
+                });
+            }
+            Event::Committed(entries) => self.commits(at, entries)?,
+            Event::Installed(_) => {
+                let (leader, writes) = (self.hosts[&at].process.leader.clone(), writes_in(&self.running(at)?.view()));
+                self.judge(at, |ledger, truth| ledger.copies(truth, &leader));
+                let truth = &mut self.host(at).volume.truth;
+                (truth.writes, truth.lacks_values) = (writes, false);
+            }
+            Event::Published(view) if has_skipped_twice(&self.hosts[&at].process.skips, view) => {
+                self.judge(at, |ledger, _| ledger.object("a history skips twice", "has applied a stale skip"));
+            }
+            Event::Published(view) => self.judge(at, |ledger, truth| ledger.keeps_snapshot(truth, view)),
+            Event::Members { index, membership } => self.lists(at, *index, membership)?,
+            Event::ReadView { read, view, .. } => self.answer_read(at, *read, view)?,
+            Event::Reply { request, result: Ok(_) } => self.answer_write(at, *request)?,
+            Event::Died(_) => match self.site.machines[&at].member.cause? {
+                Cause::Diverged => self.judge(at, |ledger, truth| ledger.diverges(truth)),
+                Cause::OldCopy(_) => {
+                    sometimes!("judged: fleet's old copy stays out");
+                    self.judge(at, |_, truth| (truth.is_shown_old, truth.unmarked_in) = (true, Vec::new()));
+                }
+                Cause::DamagedStore | Cause::FormerCluster => {}
+            },
+            _ => {}
+        }
+        Some(())
+    }
+
+    /// The time after the last act counts from the end of the fault, and from the return of its victims.
+    fn suffer(&mut self, for_us: u64) {
+        let site = &self.site;
+        let starts_us = site.events.iter().filter(|(_, it)| matches!(it.what, What::Start)).map(|(key, _)| key.0);
+        let ends_us = starts_us.chain(site.machines.values().map(|machine| machine.paused_until_us));
+        let until = Instant(ends_us.fold(site.now_us.saturating_add(for_us), u64::max) / 1_000);
+        self.operator.calm_since = self.operator.calm_since.max(until);
+    }
+
+    fn boots(&mut self, at: u64, forces: bool) -> Option<()> {
+        let (now, (local, status)) = (self.now, self.running(at).map(|it| (it.local, it.status()))?);
+        self.say(at, format_args!("starts as {:x} of cluster {:x}", local.member_id, local.cluster_id));
+        let host = self.host(at);
+        (host.process, host.steady_since) = (Process { jobs: Jobs::new(now, &status), ..Process::default() }, now);
+        (host.client.open, host.client.is_watching) = Default::default();
+        self.judge(at, |ledger, truth| ledger.boots(truth, local.member_id, forces));
+        Some(())
+    }
+
+    /// A clone that cannot ask its original would run under its ID, which is a known problem. The operator stops it.
+    fn stop_clone(&mut self, at: u64, may_run: bool) -> Option<()> {
+        let (machine, truth) = (&self.site.machines[&at], &self.hosts[&at].volume.truth);
+        let (id, membership) = (machine.member.id(), machine.member.membership()?);
+        let is_original = |by: u64| {
+            let runs = self.reach(at, by).is_some_and(|peer| peer.local.member_id == id);
+            runs && self.hosts[&by].volume.truth.past == truth.past
+        };
+        let is_listed = membership.member(id).is_some() && membership.members().count() > 1;
+        let is_judged = !machine.flags.forces && is_listed && truth.original.is_some_and(is_original);
+        sometimes!(is_judged, "judged: fleet's clone is beside its original");
+        may_run.then_some(())?;
+        let circumstance = (!is_judged).then_some(Circumstance::OriginalIsSilent);
+        self.judge(at, |ledger, _| ledger.object_in(circumstance, "a clone runs", "starts beside its original"));
+        self.site.machine(at).place = Place::Spare;
+        Some(())
+    }
+
+    fn tick(&mut self, at: u64) -> Option<()> {
+        self.host(at).process.ticks += 1;
+        let ticks = self.hosts[&at].process.ticks;
+        self.watch_rivals(at, ticks);
+        if ticks.is_multiple_of(SURVEY_TICKS) && self.now > self.operator.calm_since {
+            self.audit_recovery(at);
+        }
+        let running = self.running(at).filter(|it| it.publications.is_none() && it.published_us.is_none())?;
+        let serves = running.is_replica() || !running.membership().member(running.local.member_id)?.is_learner;
+        (serves && ticks % REQUEST_TICKS == 1).then(|| self.send_requests(at))?
+    }
+
+    fn commits(&mut self, at: u64, entries: &[Entry]) -> Option<()> {
+        self.host(at).process.skips.extend(entries.iter().filter_map(|entry| request_of(entry)?.revision_skip));
+        let first = entries.iter().find(|it| it.r#type() == EntryType::EntryNormal && !it.data().is_empty())?;
+        let leader = (self.running(at)?.status().role != Role::Leader).then(|| self.hosts[&at].process.leader.clone());
+        let witness = self.hosts[&at].volume.truth.witness.filter(|other| self.has_data(*other));
+        self.judge(at, |ledger, truth| match &leader {
+            Some(leader) => ledger.copies(truth, leader),
+            None => ledger.commits(truth, first.data(), witness),
+        });
+        Some(())
+    }
+
+    /// A member may show writes that only the disks of its peers have yet.
+    fn show_writes(&mut self, at: u64) -> Option<()> {
+        let (revision, shown) = (self.running(at)?.member.durable_rev(), self.hosts[&at].process.shown_revision);
+        let writes = writes_up_to(&self.running(at).filter(|_| revision != shown)?.view(), revision);
+        self.host(at).process.shown_revision = revision;
+        self.judge(at, |ledger, truth| ledger.shows(truth, writes));
+        Some(())
+    }
+
+    fn lists(&mut self, at: u64, index: u64, membership: &Membership) -> Option<()> {
+        self.judge(at, |ledger, truth| ledger.lists(truth, index, membership));
+        let running = self.running(at).filter(|running| membership.member(running.local.member_id).is_some())?;
+        let has_peer = membership.voters().any(|it| home(it) != at && !it.client_urls.is_empty());
+        self.host(at).volume.truth.has_spent_force = running.has_force_flag && has_peer;
+        self.host(at).volume.truth.peers = membership.members().map(home).filter(|other| *other != at).collect();
+        Some(())
+    }
+}
+
+fn has_skipped_twice(skips: &[RevisionSkip], view: &View) -> bool {
+    let is_repeat = |skip: &&RevisionSkip| skips.iter().find(|it| it.at == skip.at).is_some_and(|it| it.to != skip.to);
+    skips.iter().filter(is_repeat).any(|skip| view.skipped().iter().any(|skipped| skipped.end == skip.to))
+}
