@@ -21,7 +21,7 @@ impl Noting {
     }
 
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        let advice = "The new cluster disarms it; with etcd or Lockstep 0.5 among its members, run `alarm disarm`.";
+        let advice = "The new cluster disarms it; with etcd among its members, run `alarm disarm`.";
         self.alarms.iter().map(move |alarm| format!("Warning: {alarm} is restored, too. {advice}"))
     }
 }

@@ -175,7 +175,7 @@ impl Client {
 fn of_tenancy(failure: Failure) -> Failure {
     let text = match failure.message.as_deref().and_then(|text| text.split_once(" desc = ")) {
         Some(("rpc error: code = Unimplemented", _)) => {
-            "this endpoint is an etcd, a proxy, or a Lockstep before 0.3; use --endpoints with an upgraded member"
+            "this endpoint is an etcd or a proxy; use --endpoints with a member of Lockstep"
         }
         Some((_, text)) => text,
         None => return failure,

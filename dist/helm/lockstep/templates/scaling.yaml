@@ -64,13 +64,9 @@ spec:
         {{- range until $wanted }}
         - {{ include "lockstep.peerUrl" (list $ (printf "%s-%d" $name .)) }}
         {{- end }}
-        {{- /* Replicas of another site stay. An image that the values name may be too old for these flags. */}}
-        {{- $count := include "lockstep.readCount" $ }}
-        {{- $isOld := or (regexMatch "^v?0[.][0-4]([.]|$)" (toString $.Values.image.tag)) $.Values.image.digest }}
-        {{- if or $count (include "lockstep.installedReadCount" $ | int) (not $isOld) }}
+        {{- /* Replicas of another site stay. */}}
         - --replica-domain={{ include "lockstep.domain" $ }}
-        {{- end }}
-        {{- range until (int $count) }}
+        {{- range until (include "lockstep.readCount" $ | int) }}
         - --keep-replicas={{ include "lockstep.peerUrl" (list $ (printf "%s-read-%d" $name .)) }}
         {{- end }}
       env: {{- include "lockstep.clientEnv" (list $ $wanted) | nindent 8 }}
