@@ -172,14 +172,15 @@ fn a_member_rejoins_although_its_sponsor_crashes_after_the_removal() {
 }
 
 /// Two volumes are missing, and the third member starts just as the empty ones elect a leader. It took that leader's
-/// entries for a proof of lost writes, and never started again.
+/// entries for a proof of lost writes, and never started again. It also followed that leader, if it had once voted for
+/// the same ID in the same term.
 #[test]
 fn an_empty_leader_stops_no_member_with_data() {
     for seed in 4..=7 {
         let head = format!("members 3\nuntil 15s\ndefaults server\nknob replay_seed {seed}\n");
         let head = head + &lines_of("4s stop 1; 4s unmount 2,3");
         let (elected_ms, _) = first_after(&played(&head), 4_000, "has published itself");
-        for start_ms in (elected_ms - 80..=elected_ms).step_by(10) {
+        for start_ms in elected_ms - 10..=elected_ms - 4 {
             let acts = lines_of(&format!("{start_ms}ms start 1; 10s stop 3; 10s mount 2"));
             first_after(&played(&format!("{head}{acts}")), 11_000, " 1 acknowledges write");
         }
@@ -287,6 +288,7 @@ fn other_faults_hit_the_machines_of_an_operator() {
         ("8s pause 1 for 3s\n9s one-way 3->1 for 2s\n12s crash-torn 3 for 1s", true),
         ("8s loss 1->3 200 permille for 4s\n8s stall 1 log for 3s", true),
         ("20s crash 1 for 30s\n20s kill 3 for 30s", false),
+        ("15s crash 1 after 3 for 60s\n15s crash-torn 3 after 3 for 60s", false),
     ] {
         let (struck, marks) = played_for(&format!("{head}\n{faults}"), |report| (report.faults, report.marks));
         assert_eq!(struck.values().sum::<u64>(), 1 + faults.lines().count() as u64, "{faults}");

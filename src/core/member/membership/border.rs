@@ -13,7 +13,7 @@
 //!   shows a directory of an earlier release beside a restored cluster.
 //!
 //! A second cluster has no identity until its first commit. So a member that has one [refuses](Border::refuses) a
-//! leader that claims none, unless it has voted for that leader.
+//! leader that claims none, unless it has voted for that leader, and not for a former process with its ID.
 //!
 //! Until its history has a seal, a restored member keeps the peers that it has refused in `member/former.json`. It asks
 //! for no repair while it has such peers, or no entry: it must be restored again.
@@ -74,8 +74,9 @@ pub struct Border {
     answers: BTreeMap<u64, Option<Claim>>,
     /// The members whose publications were in the log at boot, but not in the store, which a crash sets back.
     logged: BTreeSet<u64>,
-    /// The peers whose last answer has not shown the identity that this member had then.
-    unproven: BTreeSet<u64>,
+    /// The peers whose last answer has not shown the identity that this member had then, each with the first term in
+    /// which a vote for its ID is one for that process.
+    unproven: BTreeMap<u64, u64>,
     is_awaited: bool,
 }
 
@@ -136,7 +137,7 @@ impl Border {
             former: files.former(),
             answers: BTreeMap::new(),
             logged: BTreeSet::new(),
-            unproven: BTreeSet::new(),
+            unproven: BTreeMap::new(),
             is_awaited: false,
             files,
         }
@@ -185,13 +186,13 @@ impl Border {
     /// first commit. Its log has all that this member has committed, so it gets the vote, and is then followed.
     pub fn refuses(&self, message: &Message, status: impl FnOnce() -> Status) -> bool {
         use MessageType::{MsgApp, MsgHeartbeat, MsgPreVote, MsgSnap, MsgVote};
-        if !self.unproven.contains(&message.from()) {
-            return false;
-        }
+        let Some(&first_term) = self.unproven.get(&message.from()) else { return false };
         let status = status();
         match message.r#type() {
             MsgPreVote | MsgVote => message.index() < status.commit,
-            MsgApp | MsgHeartbeat | MsgSnap => (status.term, status.vote) != (message.term(), message.from()),
+            MsgApp | MsgHeartbeat | MsgSnap => {
+                message.term() < first_term || (status.term, status.vote) != (message.term(), message.from())
+            }
             _ => false,
         }
     }
@@ -221,17 +222,20 @@ impl Border {
         peer: u64,
         theirs: Option<&Claim>,
     ) -> Claim {
-        self.answers.insert(peer, theirs.copied());
+        let is_blank = |claim: &Claim| !claim.history.is_named() && !claim.has_run;
+        let was_blank = self.answers.insert(peer, theirs.copied()).flatten().as_ref().is_some_and(is_blank);
         let before = self.former.get(&peer).copied();
         if before != theirs.map(|claim| claim.history) {
             self.former.remove(&peer);
         }
         let own = self.claim(guard, status, membership, peer);
-        let is_unproven = |theirs: &Claim| own.is_stranger_to(theirs) || !theirs.history.is_named() && !theirs.has_run;
-        match own.history.is_named() && theirs.is_some_and(is_unproven) {
-            true => self.unproven.insert(peer),
-            false => self.unproven.remove(&peer),
-        };
+        if own.history.is_named() && theirs.is_some_and(|theirs| own.is_stranger_to(theirs) || is_blank(theirs)) {
+            // A second cluster has the same IDs, and goes through the same terms.
+            let is_old_vote = status.vote == peer && !was_blank;
+            self.unproven.entry(peer).or_insert(status.term + u64::from(is_old_vote));
+        } else {
+            self.unproven.remove(&peer);
+        }
         self.is_awaited |= theirs.is_some_and(|theirs| theirs.is_peer_awaited && !own.is_stranger_to(theirs));
         match theirs.filter(|theirs| own.is_unused && own.is_stranger_to(theirs)) {
             Some(theirs) => self.former.insert(peer, theirs.history),
