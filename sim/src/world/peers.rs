@@ -202,8 +202,10 @@ impl Simulation {
         membership.members().for_each(|member| self.site.naming.note_home(member.id, home(member)));
         let (peering, history) = (self.site.running_mut(at)?.0, membership.history());
         let (own, is_new_history) = (peering.local.member_id, peering.history.replace(history) != Some(history));
-        for id in Vec::from_iter(peering.streams.keys().copied()) {
-            let is_compared = is_new_history && self.site.reach(at, self.site.home_of(id)).is_some();
+        let ids = peering.streams.keys().copied().chain(membership.members().map(|peer| peer.id));
+        for id in BTreeSet::from_iter(ids.filter(|id| *id != own)) {
+            let is_compared =
+                is_new_history && self.site.has_guards && self.site.reach(at, self.site.home_of(id)).is_some();
             if membership.member(id).is_none() || is_compared && self.call(at, id).is_none() {
                 self.close_stream(at, id);
                 self.close_stream(self.site.home_of(id), own);

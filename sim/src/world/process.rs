@@ -41,6 +41,10 @@ impl Simulation {
             value.min(bound as u64 - 1) as usize
         });
         self.ended(id, "crash");
+        // A fault may have planned this crash. Those within a repair are over at once.
+        if down_us > OPERATOR_US {
+            self.observe(id, Deed::Suffers { for_us: down_us });
+        }
         if loss == Loss::Nothing {
             transport::hang_up(&mut self.site, id);
         }

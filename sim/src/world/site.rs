@@ -214,7 +214,7 @@ impl Site {
 
     /// Whether the request with this number, or the transfer that ends at this time, fails without a fault.
     pub(super) fn is_flaky(&self, number: u64) -> bool {
-        self.phase == Phase::Safety && number.checked_rem(self.knobs.flaky_every) == Some(0)
+        self.now_us < self.knobs.safety_ms * 1_000 && number.checked_rem(self.knobs.flaky_every) == Some(0)
     }
 
     /// Whether a request of the member `by` to `peer` gets a response now.

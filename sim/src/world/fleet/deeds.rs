@@ -77,7 +77,7 @@ pub(in crate::world) enum Deed<'a> {
         by: u64,
     },
     Exits(&'a str),
-    /// A fault other than the operator has struck, and lasts so long. No machine is named.
+    /// A fault other than the operator has struck, and lasts so long.
     Suffers {
         for_us: u64,
     },
@@ -207,6 +207,12 @@ impl Scene<'_> {
                     MsgAppResp if message.index() > 0 && has_empty_leader => ledger.follows(truth, &Past::Empty),
                     _ => {}
                 });
+                // A leader that has not committed a request may be of this history, or of a second one.
+                let is_ack = has_empty_leader && message.r#type() == MsgAppResp && !message.reject();
+                let leader = self.running(self.site.home_of(message.to())).filter(|_| is_ack)?.status();
+                if leader.role == Role::Leader && leader.term == message.term() && leader.last_index < message.index() {
+                    self.judge(at, |ledger, truth| ledger.outruns(truth));
+                }
             }
             Event::Committed(entries) => self.commits(at, entries)?,
             Event::Installed(_) => {
@@ -250,7 +256,10 @@ impl Scene<'_> {
         let host = self.host(at);
         (host.process, host.steady_since) = (Process { jobs: Jobs::new(now, &status), ..Process::default() }, now);
         (host.client.open, host.client.is_watching) = Default::default();
+        let (former, answered) = (self.hosts[&at].volume.truth.past.clone(), forces.then(|| self.writes_of_peers(at)));
         self.judge(at, |ledger, truth| ledger.boots(truth, local.member_id, forces));
+        let answered = answered?;
+        self.judge(at, |ledger, truth| ledger.recovers(truth, &former, answered));
         Some(())
     }
 

@@ -5,7 +5,7 @@ use lockstep_core::member::membership::Member;
 use lockstep_core::sometimes;
 
 use super::Scene;
-use super::ledger::Past;
+use super::ledger::{Past, Writes};
 use crate::machine::Flags;
 use crate::world::events::What;
 use crate::world::naming::{home, number_in};
@@ -31,10 +31,7 @@ impl Scene<'_> {
         let Flags { forces, order, .. } = &self.site.machines[&at].flags;
         let truth =
             Some(&self.hosts[&at].volume.truth).filter(|it| *forces && order.is_none() && it.original.is_none())?;
-        let peer = |other: u64| {
-            let is_known = truth.peers.contains(&other) && self.hosts[&other].volume.truth.past == truth.past;
-            self.reach(at, other).filter(|it| is_known && it.publications.is_none())
-        };
+        let peer = |other: u64| self.known_peer(at, other);
         let runs = |it: &&Member| it.id == truth.member_id || peer(home(it)).is_some();
         let has_majority = |it: Running| {
             let votes = it.membership().voters().any(|voter| voter.id == it.local.member_id);
@@ -50,6 +47,12 @@ impl Scene<'_> {
         })
     }
 
+    /// What a force at this machine must not lose.
+    pub(super) fn writes_of_peers(&self, at: u64) -> Writes {
+        let peers = self.hosts.iter().filter(|(other, _)| self.known_peer(at, **other).is_some());
+        peers.flat_map(|(_, host)| &host.volume.truth.writes).copied().collect()
+    }
+
     /// The single members that serve beside this one, were forced out of the same history, and had the time to meet it.
     pub(super) fn rivals_of(&self, at: u64) -> Vec<u64> {
         let truth = |at: u64| &self.hosts[&at].volume.truth;
@@ -61,5 +64,12 @@ impl Scene<'_> {
         };
         let is_rival = |other: &u64| truth(*other).left.contains(&at) && former(*other) == former(at);
         truth(at).left.iter().copied().filter(|other| former(at).is_some() && is_rival(other)).collect()
+    }
+
+    /// The member at `other`, if the volume of `at` lists it, and it has the same history, answers, and has published.
+    fn known_peer(&self, at: u64, other: u64) -> Option<Running<'_>> {
+        let truth = &self.hosts[&at].volume.truth;
+        let is_known = truth.peers.contains(&other) && self.hosts[&other].volume.truth.past == truth.past;
+        self.reach(at, other).filter(|it| is_known && it.publications.is_none())
     }
 }

@@ -15,6 +15,7 @@
 //! * A lease lasts for its TTL, and then ends, also in a new history.
 //! * No empty member starts a cluster beside data that it could know of, or joins by mistake.
 //! * Neither a clone beside its original starts, nor a cluster by a force that is left over or beside a majority.
+//! * A forced cluster has the acknowledged writes of all peers that answer.
 //! * Of two members that were forced out of one history, are still alone, and reach each other, only one goes on.
 //! * `cluster recover` is refused if and only if a majority of the voters runs, unless members wait or differ.
 //! * A known old copy does not vote, unless others are old copies, too.
@@ -305,6 +306,13 @@ impl Ledger {
         );
     }
 
+    /// The member acknowledges more entries than its leader has.
+    pub(super) fn outruns(&mut self, truth: &Truth) {
+        let circumstances = [self.amnesia(&truth.past), truth.is_rolled_back.then_some(Circumstance::RolledBack)];
+        let story = "acknowledges entries that its leader lacks";
+        self.object_in(circumstances.into_iter().flatten(), "a member has other entries than its leader", story);
+    }
+
     pub(super) fn votes(&mut self, truth: &mut Truth) {
         truth.has_voted = true;
         if std::mem::take(&mut truth.is_shown_old) {
@@ -410,7 +418,7 @@ impl Ledger {
         }
     }
 
-    /// `cluster recover` has forced this volume out of the `former` history. Those that answered have these writes.
+    /// This volume was forced out of the `former` history. Those that answered have these writes.
     pub(super) fn recovers(&mut self, truth: &Truth, former: &Past, mut answered: Writes) {
         let Some(lineage) = self.lineage(former).filter(|_| truth.past != *former) else { return };
         answered.retain(|number| lineage.acknowledged.contains_key(number) && lineage.keeps(*number));

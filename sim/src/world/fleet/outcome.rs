@@ -28,7 +28,7 @@ impl Scene<'_> {
         let is_quiet = self.now.saturating_since(self.operator.last_act.max(self.operator.calm_since)) >= quiet_ms;
         self.demand_all_writes(is_quiet);
         if !is_quiet {
-            let note = format!("who serves in the end is not judged: the operator has acted in the last {quiet_ms} ms");
+            let note = format!("who serves in the end is not judged: an act or a fault was in the last {quiet_ms} ms");
             return self.site.counted.notes.push(note);
         }
         self.demand_service();
@@ -195,7 +195,7 @@ impl Scene<'_> {
         let can_rejoin = |at: &u64| {
             let host = &self.hosts[at];
             let is_only_one = unfit.iter().all(|voter| home(voter) == *at);
-            // An image from before the first entry is refused, and has to be emptied.
+            // An image from before the first entry may be refused, and then has to be emptied.
             let truth = &host.volume.truth;
             let is_kin = truth.past == past || truth.past == Past::Empty && !truth.is_rolled_back;
             let is_wanted = self.is_available(*at) && !self.forces(*at) && !truth.is_left_out;
