@@ -15,7 +15,7 @@ use lockstep_core::mvcc::read::Revision;
 use lockstep_core::mvcc::{Unmendable, View};
 use lockstep_core::sometimes;
 
-use super::{POLL_US, demand};
+use super::{POLL_US, Repairs, demand};
 use crate::facts::{Fact, RepairFact};
 use crate::fault::change::{self, Change, peer_url};
 use crate::world::Simulation;
@@ -29,6 +29,8 @@ const UNASKED: &str = "the rows of a connected peer are not fetched";
 pub(super) struct Keeper {
     rounds: Rounds,
     noted: Option<(History, Peers)>,
+    /// Whether it is a learner that has rejoined. As in a server, a process finds that out once, which is costly.
+    aspires: Option<bool>,
     /// The peers that have answered in this round with an intact store; `None` if rows would suffice.
     intact: Option<Vec<u64>>,
     /// The peers that were connected at the last round, and those that may still supply a `wanted` row.
@@ -151,8 +153,13 @@ impl Simulation {
         let running = self.site.running(id).filter(|running| running.publications.is_none())?;
         let own = running.membership().member(running.local.member_id)?;
         sometimes!(running.is_replica() && self.site.is_operated(), "judged: fleet's replica stays a learner");
-        let aspires = own.is_learner && self.repairs.aspirants.contains(&own.id);
-        let member = (aspires || is_to_be_promoted(running.local.cluster_id, own)).then_some(own.id)?;
+        let Repairs { keepers, aspirants, .. } = &mut self.repairs;
+        let has_rejoined = || match self.site.is_operated() {
+            true => is_to_be_promoted(running.local.cluster_id, own),
+            false => aspirants.contains(&own.id),
+        };
+        let member =
+            (*keepers.get_mut(&id)?.aspires.get_or_insert_with(has_rejoined) && own.is_learner).then_some(own.id)?;
         self.observe(id, Deed::SeeksPromotion);
         let leader = self.site.promoter(id).filter(|_| !self.site.machines[&id].has_damage())?;
         if self.site.is_operated() {
