@@ -42,6 +42,7 @@ struct Member {
     feed: Arc<Feed>,
     threads: Vec<Thread>,
     jury: Jury,
+    exists: [bool; KEYS as usize],
     /// The views that were published for a put, each in a new `Arc`.
     views: Vec<Weak<View>>,
     now: Instant,
@@ -125,6 +126,7 @@ impl Component for Member {
             feed,
             threads,
             jury: Jury::of(&Knobs::plain(1, 0), &["watches"]),
+            exists: Default::default(),
             views: Vec::new(),
             now: Instant(0),
             watchers_made: 0,
@@ -158,17 +160,24 @@ impl Member {
     }
 
     fn put_key(&mut self, key: u8) {
+        self.exists[usize::from(key)] = true;
         let put = Some(PutRequest { key: vec![b'a' + key].into(), ..Default::default() });
         self.apply(InternalRaftRequest { put, ..Default::default() });
         self.views.push(Arc::downgrade(&self.applier.view()));
     }
 
     fn delete(&mut self, random: &mut Random) {
-        let (key, end) = bounds(&draw_keys(random));
+        let keys = draw_keys(random);
+        keys.clone().for_each(|key| self.exists[usize::from(key)] = false);
+        let (key, end) = bounds(&keys);
         self.threads.iter_mut().for_each(Thread::may_lag);
         let delete_range =
             Some(DeleteRangeRequest { key: key.into(), range_end: end.unwrap_or_default().into(), prev_kv: false });
         self.apply(InternalRaftRequest { delete_range, ..Default::default() });
+        // The checker takes the events from the store, so it would agree with a wrong deletion.
+        let found = self.applier.view().range(&[0], &[0], Default::default()).expect("a sound store").kvs;
+        let expected = Vec::from_iter((0..KEYS).filter(|key| self.exists[usize::from(*key)]));
+        assert_eq!(Vec::from_iter(found.iter().map(|kv| kv.key[0] - b'a')), expected, "after deleting {keys:?}");
     }
 
     fn compact(&mut self, _: &mut Random) {

@@ -57,8 +57,8 @@ impl Component for Routines {
             all.facts.usage.revision += random.between(1, 9) as i64;
             all.facts.usage.size_bytes = *random.pick(&[100, 850, 950]);
         }),
-        ("check the quota", 4, |all, random| all.tidy(0, random)),
-        ("compact", 2, |all, random| all.tidy(1, random)),
+        ("check the quota", 4, |all, random| drop(all.tidy(0, random))),
+        ("compact", 2, Routines::compact),
         ("check the hashes", 2, |all, random| all.check_hashes(2, random)),
         ("check a compaction", 2, |all, random| all.check_hashes(3, random)),
         ("raise the space alarm", 1, |all, _| {
@@ -104,7 +104,15 @@ impl Component for Routines {
 }
 
 impl Routines {
-    fn tidy(&mut self, job: usize, random: &mut Random) {
+    /// The checker sees only the job's notes, and not whether the store is compacted.
+    fn compact(&mut self, random: &mut Random) {
+        let (run, usage) = (self.tidy(1, random), self.facts.usage);
+        let due = usage.revision - KEPT_REVISIONS as i64;
+        assert!(run.proposed.iter().all(|it| it.compaction.as_ref().is_some_and(|it| it.revision == due)));
+        assert!(usage.compact_revision >= due || run.has_failed || !self.facts.leads, "no compaction to {due}");
+    }
+
+    fn tidy(&mut self, job: usize, random: &mut Random) -> Run {
         let run = self.run(job, 200, random);
         let decided = Vec::from_iter(run.notes.iter().flat_map(|note| match note {
             Note::QuotaChecked(_, effects) => Vec::from_iter(effects.iter().filter_map(|it| it.request())),
@@ -113,6 +121,7 @@ impl Routines {
         }));
         let is_done = if run.has_failed { decided.starts_with(&run.proposed) } else { decided == run.proposed };
         assert!(is_done, "it has decided {decided:?}, but proposed {:?}", run.proposed);
+        run
     }
 
     fn check_hashes(&mut self, job: usize, random: &mut Random) {
