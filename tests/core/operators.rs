@@ -280,6 +280,17 @@ fn recovery_and_salvage_keep_acknowledged_writes() {
     check("4s save 1; 4s restore 1,2,3 from 1; 12s salvage 1 from 1; 12s stop 1,2,3", "1 is salvaged");
 }
 
+#[test]
+fn a_member_rejoins_only_beside_a_voter_that_has_all_values() {
+    let head = "members 4\nuntil 25s\ndefaults server\nknob auto_repair 0\nknob auto_rejoin 1\nknob strict_reconfig 0";
+    for (damaged, rejoins) in [("3,4", true), ("3,4,1", false)] {
+        let acts = lines_of(&format!("2.8s unmount 2; 4.2s damage-values {damaged}; 4.2s mount 2"));
+        let trace = played(&format!("{head}\n{acts}"));
+        assert!(trace.contains("2 asks for a repair"), "{trace}");
+        assert_eq!(trace.contains("2 puts its files aside"), rejoins, "{trace}");
+    }
+}
+
 /// The quiet time begins when the last of these faults has ended.
 #[test]
 fn other_faults_hit_the_machines_of_an_operator() {

@@ -170,7 +170,7 @@ impl Scene<'_> {
         }
         let is_fit = |member: &&Member| self.is_fit(member, index);
         sometimes!("judged: fleet's sound majority serves");
-        if let Some(at) = fit.into_iter().map(home).find(|at| !self.serves(*at)) {
+        if let Some(at) = fit.iter().copied().map(home).find(|at| !self.serves(*at)) {
             return Some((at, "a sound majority does not serve"));
         }
 
@@ -192,6 +192,8 @@ impl Scene<'_> {
             return Some((home(member), "a member with a sound log fetches no store"));
         }
 
+        // Otherwise the check before a removal must refuse: the files that would be given up may be the last copy.
+        let has_source = fit.iter().any(|voter| !self.hosts[&home(voter)].volume.truth.lacks_values);
         let can_rejoin = |at: &u64| {
             let host = &self.hosts[at];
             let is_only_one = unfit.iter().all(|voter| home(voter) == *at);
@@ -199,7 +201,7 @@ impl Scene<'_> {
             let truth = &host.volume.truth;
             let is_kin = truth.past == past || truth.past == Past::Empty && !truth.is_rolled_back;
             let is_wanted = self.is_available(*at) && !self.forces(*at) && !truth.is_left_out;
-            self.site.repair_flags().auto_rejoin && is_wanted && is_only_one && is_kin
+            self.site.repair_flags().auto_rejoin && is_wanted && is_only_one && is_kin && has_source
         };
         sometimes!(lineage.unseated.iter().any(can_rejoin), "judged: fleet's member has rejoined");
         let removed = lineage.unseated.iter().copied().filter(can_rejoin).find(|at| !self.serves(*at));
