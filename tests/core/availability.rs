@@ -59,6 +59,10 @@ const CASES: &[(&str, Option<&str>)] = &[
     ("1..8 persist; 9 queued 300", None),
     // Elections.
     ("0 cut 1 2; 3 campaign 2", Some("needless elections")),
+    ("1 pre-vote 2; 1 faulty 2; 6 healthy 2; 6 campaign 2", None),
+    ("1 pre-vote 2; 1 faulty 2; 6 healthy 2; 7 campaign 2", Some("needless elections")),
+    ("1 pre-vote 2; 1 faulty 2; 6 healthy 2; 6 campaign 3", Some("needless elections")),
+    ("1 faulty 2; 6 healthy 2; 6 campaign 2", Some("needless elections")),
     ("3 exit; 6 wait", Some("election is late")),
     ("3 exit; 3 gone 2", None),
     ("3 exit; 3 gone 2; 3 gone 3", Some("election is late")),
@@ -167,6 +171,7 @@ impl Cluster {
                 self.health.members.remove(&number(id));
                 self.show(&Seen::Health(&self.health.clone()))
             }
+            ["pre-vote", id] => self.stepped(Status { id: number(id), role: Role::PreCandidate, ..Status::default() }),
             ["campaign", id] => {
                 self.stepped(Status { id: number(id), term: count, role: Role::Candidate, ..Status::default() })
             }

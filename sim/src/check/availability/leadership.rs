@@ -1,6 +1,6 @@
 //! A leader is replaced within the time that the manual gives for its failure, and a working leader only for a cause.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_core::member::raft::{Role, Status};
 use lockstep_core::sometimes;
@@ -36,6 +36,8 @@ pub(super) struct Leadership {
     transferred_us: Option<u64>,
     /// The number of faulty links, and when it has last fallen.
     links: (usize, u64),
+    /// When each member last became healthy in the middle of a pre-vote. Grants from before may still wait for it.
+    woke_us: BTreeMap<u64, u64>,
 }
 
 #[derive(Debug)]
@@ -94,6 +96,8 @@ impl Leadership {
         self.vacancy = None;
         let faulty = cluster.health.links.len();
         self.links = (faulty, if faulty < self.links.0 { now_us } else { self.links.1 });
+        let has_woken = |id: &&u64| cluster.is_healthy(**id) && cluster.members[*id].status.role == Role::PreCandidate;
+        self.woke_us.extend(change.members.iter().filter(has_woken).map(|id| (*id, now_us)));
         let Some((leader, _)) = self.firm else { return };
         let others = cluster.without_replicas().filter(|id| *id != leader.id);
         let is_silent = !cluster.members.contains_key(&leader.id)
@@ -198,7 +202,8 @@ impl Leadership {
         let is_better = rank.is_gt() || has_detour && (is_unsure || may_follow && has_more_links);
         // A successor leads on trial, and the request to campaign may arrive late.
         let follows_transfer = transferred_us.is_some() && (is_unsure || !cluster.is_calm());
-        let has_cause = member.may_be_damaged || self.reconfigured == leader.term || follows_transfer;
+        let has_old_grant = !yields && self.woke_us.get(&id).is_some_and(|at_us| now_us < at_us + bounds.tick_us);
+        let has_cause = member.may_be_damaged || self.reconfigured == leader.term || follows_transfer || has_old_grant;
         let must_go = cluster.newest.voters.len() == 2 && self.removals.remove(&id);
         if has_cause || transferee != 0 && (is_better || must_go) || yields && duties.working.is_none() {
             return Ok(());

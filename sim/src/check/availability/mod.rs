@@ -22,7 +22,7 @@
 //! * `election is late`: a leader is replaced at once after its exit, and within 1.2 E of silence, if the others had
 //!   been in touch for E and elect early. In any other case within 4 E.
 //! * `needless elections`: a working leader stays, unless it hands over to a better member or is to be removed; a
-//!   silent one stays for nearly E.
+//!   silent one stays for nearly E. A member that wakes in the middle of a pre-vote may finish it within a tick.
 //! * `leader does not hand over`: 5 E if it needs a detour and another voter does not; 8 E for a higher priority.
 //! * `needless detour`, `needless probes`: a detour ends 2 E after its cause, and probes 5 E after the last fault.
 //! * `relay could be removed`: `--strict-reconfig-check` knows who depends on a relay.
