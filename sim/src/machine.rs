@@ -106,6 +106,8 @@ pub(crate) struct Flags {
     pub named: Vec<u64>,
     /// `--initial-cluster-state=existing`
     pub joins: bool,
+    /// The operator has removed `--auto-rejoin` for the first start.
+    pub needs_no_sponsor: bool,
     /// `--force-new-cluster`
     pub forces: bool,
     /// `cluster recover` restarts the process, and bumps its revision by so much, unless that is 0.
@@ -210,6 +212,7 @@ impl Machine {
             flags: Flags {
                 named: Vec::from_iter(1..=knobs.members),
                 joins: id > knobs.members,
+                needs_no_sponsor: false,
                 forces: false,
                 order: None,
                 wal_dir: WAL_DIR,

@@ -287,4 +287,25 @@ impl Simulation {
             }
         }
     }
+
+    /// New voters and voters without a log may wait for a quorum that needs one of them. The operator then starts the
+    /// new ones without `--auto-rejoin`, as `docs/reference/known-problems.md` says.
+    pub(super) fn start_awaited_voters(&mut self) {
+        let site = &mut self.site;
+        let waiting = |id: &u64| site.machines[id].patient.is_some();
+        let is_new = |id: &u64| waiting(id) && site.machines[id].needs.is_none() && !site.machines[id].has_entries;
+        let lacks_log = |id: &u64| waiting(id) && site.machines[id].needs == Some(Part::Log);
+        let (new, old): (Vec<u64>, Vec<u64>) = site.voters().into_iter().partition(is_new);
+        let (damaged, sound): (Vec<u64>, Vec<u64>) = old.into_iter().partition(lacks_log);
+        let has_wiped = site.machines.values().any(|machine| machine.place == Place::Wiped);
+        if site.is_operated() || damaged.is_empty() && !has_wiped || site.has_quorum_of(&sound) {
+            return;
+        }
+        for id in new {
+            site.say(&format!("{id:x} is started without --auto-rejoin"));
+            let machine = site.machine(id);
+            (machine.patient, machine.flags.needs_no_sponsor) = (None, true);
+            site.start_after(id, JOIN_US);
+        }
+    }
 }

@@ -269,6 +269,7 @@ impl Simulation {
         self.times.ask(&mut self.site);
         self.all_over()?;
         operator::lift_quotas(&mut self.site);
+        self.start_awaited_voters();
         self.site.phase = Phase::Core;
         if let Some(timeline) = &mut self.site.timeline {
             timeline.core_us = Some(self.site.now_us);
@@ -316,6 +317,7 @@ impl Simulation {
         self.site.phase = Phase::Rest;
         self.watches.readers_hurry(&mut self.site);
         self.retire_removed();
+        self.start_awaited_voters();
         self.all_over()?;
         if let Some(timeline) = &mut self.site.timeline {
             timeline.rest_us = Some(self.site.now_us);

@@ -99,7 +99,7 @@ impl Simulation {
     /// `owner` is that of an empty log.
     fn identify(&mut self, at: u64, owner: Option<u64>, start: Start) -> Result<(), Failure> {
         self.observe(at, Deed::IsEmpty);
-        if self.site.knobs.auto_rejoin > 0 {
+        if self.site.knobs.auto_rejoin > 0 && !self.site.machines[&at].flags.needs_no_sponsor {
             self.find_place(at, owner, start);
             return Ok(());
         }
