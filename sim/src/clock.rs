@@ -57,6 +57,11 @@ impl Clock {
         Instant(self.shown_us(now_us).max(0) as u64 / 1_000)
     }
 
+    /// The same as a wall clock, which goes back instead of standing still.
+    pub(crate) fn wall_ms(&self, now_us: u64) -> u64 {
+        self.unshifted_us(now_us).saturating_add(self.offset_us).max(0) as u64 / 1_000
+    }
+
     /// How long, in virtual time, this clock takes to advance by `period_us`.
     pub fn tick_us(&self, period_us: u64) -> u64 {
         (period_us.saturating_mul(1_000) / self.pace_permille()).max(1)

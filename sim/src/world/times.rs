@@ -1,7 +1,7 @@
 //! Members date their revisions as servers do, and are asked what `undo`, `diff` and `history` ask.
 //!
-//! The clock that faults alter serves as the wall clock. Of two answers of a member whose clock has jumped, the
-//! commands take none unless they agree.
+//! The clock that faults alter serves as the wall clock, and here it can go back. Of two answers of a member whose
+//! clock has jumped, the commands take none unless they agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,5 +86,5 @@ fn true_unix_ms(at_ms: u64) -> i64 {
 }
 
 fn read(site: &Site, id: u64) -> Reading {
-    Reading { unix_ms: site.clock_of(id).0, now: Instant(site.now_us / 1_000) }
+    Reading { unix_ms: site.machines[&id].clock.wall_ms(site.now_us), now: Instant(site.now_us / 1_000) }
 }
