@@ -118,7 +118,8 @@ fn on_its_way(site: &mut Site, message: &Message, number: u64, arrivals: &[Arriv
 pub(super) fn hang_up(site: &mut Site, id: u64) {
     let member_id = site.id_at(id);
     for peer in site.ids() {
-        if peer == id || !site.is_running(peer) {
+        // A clone has the ID of its original, and no member has a connection to its own ID.
+        if site.id_at(peer) == member_id || !site.is_running(peer) {
             continue;
         }
         let drawn_us = duration_us(site, site.knobs.hangup_most_us);
