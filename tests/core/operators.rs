@@ -63,6 +63,26 @@ fn old_copies_stop_rejoining_if_their_leader_is_rolled_back_too() {
     assert!(traces.iter().any(|trace| trace.matches("asks for a repair").count() >= 2), "{traces:#?}");
 }
 
+/// Member 3 has had no entries before, so nobody knows it for an old copy. It takes what 1 and 4 lack from the leader.
+#[test]
+fn old_copies_wait_beside_a_copy_that_has_caught_up() {
+    let head = "members 4\nuntil 24s\ndefaults server\nknob spares 4\nknob replay_seed 444719";
+    let acts = "0s unmount 3; 2s image 3,4,1,2; 2s mount 3; 2.2s roll-back 3; 2.2s roll-back 4,1; 3.3s roll-back 2";
+    let trace = played(&format!("{head}\n{}", lines_of(acts)));
+    assert_eq!(trace.matches("does not start: this data directory is an old copy").count(), 2, "{trace}");
+    assert!(!trace.contains("starts, life 3"), "{trace}");
+}
+
+/// The clone's process ends while it has the ID of the leader.
+#[test]
+fn a_leader_serves_after_its_clone_has_crashed() {
+    let acts = lines_of("6s force 3; 6s unmount 1,2; 19s clone 1 from 3");
+    let head = "members 3\nuntil 40s\ndefaults server\nknob spares 4\nknob auto_rejoin 1";
+    let trace = played(&format!("{head}\n{acts}\nforward #1 late 33us"));
+    let died_ms = first_after(&trace, 19_000, "1 dies starting").0;
+    first_after(&trace, died_ms, "3 acknowledges write");
+}
+
 /// A fetched store hides the rollback from the leader, which has seen requests of two later boots.
 #[test]
 fn a_member_serves_after_a_rollback_to_a_damaged_store() {

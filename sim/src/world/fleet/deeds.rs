@@ -207,9 +207,11 @@ impl Scene<'_> {
                     MsgAppResp if message.index() > 0 && has_empty_leader => ledger.follows(truth, &Past::Empty),
                     _ => {}
                 });
+                (message.r#type() == MsgAppResp && !message.reject()).then_some(())?;
+                let to = self.site.home_of(message.to());
+                self.host(at).volume.imaged_ms = self.hosts.get(&to)?.volume.imaged_ms;
                 // A leader that has not committed a request may be of this history, or of a second one.
-                let is_ack = has_empty_leader && message.r#type() == MsgAppResp && !message.reject();
-                let leader = self.running(self.site.home_of(message.to())).filter(|_| is_ack)?.status();
+                let leader = self.running(to).filter(|_| has_empty_leader)?.status();
                 if leader.role == Role::Leader && leader.term == message.term() && leader.last_index < message.index() {
                     self.judge(at, |ledger, truth| ledger.outruns(truth));
                 }

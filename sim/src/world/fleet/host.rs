@@ -35,7 +35,7 @@ pub(super) struct Volume {
     pub capacity_bytes: Option<u64>,
     /// Whether its member runs with `--wal-dir`.
     pub has_wal_dir: bool,
-    /// When the image was made that it comes from.
+    /// When the image was made that it comes from, or that of the leader whose entries it has taken since.
     pub imaged_ms: u64,
     pub truth: Truth,
 }
