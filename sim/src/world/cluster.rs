@@ -288,7 +288,7 @@ impl Simulation {
         }
     }
 
-    /// New voters and voters without a log may wait for a quorum that needs one of them. The operator then starts the
+    /// New voters and members without a log may wait for a quorum that needs one of them. The operator then starts the
     /// new ones without `--auto-rejoin`, as `docs/reference/known-problems.md` says.
     pub(super) fn start_awaited_voters(&mut self) {
         let site = &mut self.site;
@@ -296,9 +296,11 @@ impl Simulation {
         let is_new = |id: &u64| waiting(id) && site.machines[id].needs.is_none() && !site.machines[id].has_entries;
         let lacks_log = |id: &u64| waiting(id) && site.machines[id].needs == Some(Part::Log);
         let (new, old): (Vec<u64>, Vec<u64>) = site.voters().into_iter().partition(is_new);
-        let (damaged, sound): (Vec<u64>, Vec<u64>) = old.into_iter().partition(lacks_log);
+        let sound = Vec::from_iter(old.into_iter().filter(|id| !lacks_log(id)));
         let has_wiped = site.machines.values().any(|machine| machine.place == Place::Wiped);
-        if site.is_operated() || damaged.is_empty() && !has_wiped || site.has_quorum_of(&sound) {
+        // One new voter alone must start by itself.
+        let is_one_of_two = has_wiped || site.members().iter().filter(|id| is_new(id) || lacks_log(id)).count() > 1;
+        if site.is_operated() || !is_one_of_two || site.has_quorum_of(&sound) {
             return;
         }
         for id in new {
