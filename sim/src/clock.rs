@@ -8,7 +8,8 @@
 //! type add up, and a fault that ends undoes only its own effect.
 //!
 //! Readings never go back, as the contract of the port requires ([`lockstep_core::ports::clock`]). When a fault sets
-//! the clock back, the clock stands still until its new time has caught up with the last reading.
+//! the clock back, the clock stands still until its new time has caught up with the last reading. Only
+//! [`Clock::wall_ms`] goes back.
 //!
 //! A reading depends only on the virtual time and the faults before it, never on who reads the clock or how often.
 

@@ -169,6 +169,7 @@ impl Simulation {
         if let Err(why) = ask(&mut self.site) {
             return self.refuse(at, &why, Some(REFUSED));
         }
+        self.site.machine(at).flags.needs_no_sponsor = false;
         self.site.meet_peers(at, joins);
         self.observe(at, Deed::Boots { forces });
         self.run(at, events)
