@@ -13,7 +13,7 @@ pub fn decoded<'a>(mut input: impl BufRead + 'a) -> io::Result<Box<dyn BufRead +
             Err(io::Error::new(io::ErrorKind::InvalidData, why))
         }
         // The decoder waits for three bytes, and a person may have typed only one.
-        [] | [..0xef, ..] => Ok(Box::new(input)),
+        [] | [0..0xef, ..] => Ok(Box::new(input)),
         // What follows a password belongs to another reader, so nothing is read ahead.
         _ => Ok(Box::new(BufReader::with_capacity(
             1,

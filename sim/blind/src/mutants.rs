@@ -251,6 +251,9 @@ fn lines(span: Span) -> RangeInclusive<usize> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::path::Path;
+
     use super::*;
 
     #[test]
@@ -272,6 +275,20 @@ mod tests {
         for (body, expected) in cases {
             let found = list("a.rs", &format!("fn f() {{ {body} }}")).unwrap();
             assert_eq!(found.iter().map(|mutant| &mutant.change).collect::<Vec<_>>(), *expected, "{body}");
+        }
+    }
+
+    /// `syn` refuses some syntax that the compiler accepts.
+    #[test]
+    fn each_file_of_the_core_is_parsed() {
+        let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(crate::scope::CORE)];
+        while let Some(path) = paths.pop() {
+            if path.extension().is_some_and(|extension| extension == "rs") {
+                let parsed = syn::parse_file(&fs::read_to_string(&path).unwrap());
+                assert_eq!(parsed.err().map(|error| error.to_string()), None, "{}", path.display());
+            } else if !path.is_file() {
+                paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+            }
         }
     }
 
