@@ -42,8 +42,9 @@ impl Survey {
         cluster_id: u64,
         known: Option<&Tail>,
     ) -> Result<Survey, Stop> {
-        let numbers = Numbers::read(bucket)?;
+        // First, because a busy member may release that entry while the bucket answers.
         let committed = member.committed(log)?;
+        let numbers = Numbers::read(bucket)?;
         let is_appending = known.is_some_and(|known| Some(known.end.term) == member.term);
         let (mut survey, mut candidates) = (Survey { next_number: numbers.unused, ..Survey::default() }, 0);
         for &number in numbers.all.iter().rev() {

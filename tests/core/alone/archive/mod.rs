@@ -18,10 +18,10 @@ use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
 use lockstep_proto::raftpb::Entry;
 use lockstep_sim::disk::MemDisk;
-use lockstep_sim::random::Random;
+use lockstep_sim::random::{Purpose, Random};
 use prost::Message;
 
-use self::surroundings::{Committed, FaultyBucket, MemberLog};
+use self::surroundings::{Committed, FaultyBucket, MemberLog, ShortLog};
 use crate::search::{self, Component, Operation};
 
 const TICK_MS: u64 = 250;
@@ -363,6 +363,23 @@ impl Member {
 #[test]
 fn equals_its_model() {
     search::equals_its_model::<Archive>();
+}
+
+#[test]
+fn a_survey_ends_although_the_log_is_released_meanwhile() {
+    let mut random = Random::new(1, Purpose::Schedule);
+    let Archive { settings, history, members, unix_ms, .. } = Archive::new(&mut random);
+    let (mut archiver, bucket) = (Archiver::new(settings, 1), FaultyBucket::new(random));
+    let (view, moments) = (&history[history.len() - 1].view, &members[0].moments);
+    let mut news = Vec::new();
+    for now in [0, 100].map(Instant) {
+        for job in archiver.poll(&Facts { now, unix_ms, leads: Some(1), view, moments }) {
+            bucket.was_listed.set(false);
+            let done = job.run(&bucket, &ShortLog(MemberLog { applied: &history, first: 1 }, &bucket));
+            news.extend(archiver.finished(now, done));
+        }
+    }
+    assert!(matches!(news[..], [News::Begun { .. }]), "{news:?}");
 }
 
 #[test]

@@ -24,6 +24,7 @@ pub struct FaultyBucket {
     pub corrupt: RefCell<BTreeSet<String>>,
     /// How many writes fail. Reads fail a tenth as often.
     pub permille: Cell<u64>,
+    pub was_listed: Cell<bool>,
     /// The name, header and body of requests that have failed, but are still on their way.
     late: RefCell<Vec<(String, Bytes, Bytes)>>,
     random: RefCell<Random>,
@@ -42,6 +43,9 @@ pub struct MemberLog<'a> {
     pub applied: &'a [Committed],
     pub first: u64,
 }
+
+/// The log of a busy member, which releases all these entries in the time that a listing of the bucket takes.
+pub struct ShortLog<'a>(pub MemberLog<'a>, pub &'a FaultyBucket);
 
 /// Takes only the entries of the history, in their order.
 struct Restored<'a> {
@@ -69,8 +73,8 @@ fn snapshot_file(index: u64) -> Vec<u8> {
 
 impl FaultyBucket {
     pub fn new(random: Random) -> FaultyBucket {
-        let (objects, corrupt, permille, late) = Default::default();
-        FaultyBucket { objects, corrupt, permille, late, random: random.into() }
+        let (objects, corrupt, permille, was_listed, late) = Default::default();
+        FaultyBucket { objects, corrupt, permille, was_listed, late, random: random.into() }
     }
 
     pub fn deliver_late(&self) {
@@ -89,6 +93,7 @@ impl FaultyBucket {
 
 impl Bucket for FaultyBucket {
     fn list(&self, folder: &str, after: &str, limit: usize) -> Result<Vec<Listed>, Error> {
+        self.was_listed.set(true);
         self.fault(10).and_then(|()| self.objects.list(folder, after, limit))
     }
 
@@ -152,6 +157,20 @@ impl Log for MemberLog<'_> {
 
     fn export(&self, view: &Arc<View>, out: &mut dyn Write) -> Result<(), String> {
         out.write_all(&snapshot_file(view.applied_index())).map_err(|error| error.to_string())
+    }
+}
+
+impl Log for ShortLog<'_> {
+    fn last_index(&self) -> u64 {
+        self.0.last_index()
+    }
+
+    fn first_index(&self) -> u64 {
+        if self.1.was_listed.get() { self.last_index() + 1 } else { self.0.first }
+    }
+
+    fn read(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, LogError> {
+        MemberLog { first: self.first_index(), ..self.0 }.read(low, high, max_bytes)
     }
 }
 
