@@ -128,6 +128,11 @@ impl Watching {
         self.lane(stream).step(now, Input::Close { stream });
     }
 
+    pub(crate) fn close_all(&mut self, now: Instant) {
+        let streams = Vec::from_iter(self.lanes.iter().flat_map(|lane| &lane.streams).copied());
+        streams.into_iter().for_each(|stream| self.close(now, stream));
+    }
+
     pub(crate) fn request(&mut self, now: Instant, stream: StreamId, request: WatchRequest, newest: i64) {
         self.lane(stream).step(now, Input::Request { stream, request, newest });
     }

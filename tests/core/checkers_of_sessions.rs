@@ -49,7 +49,7 @@ const WATCHES: &[Case] = &[
     ("made 2 a=1; made 3 a=2; watch 1 a from 2; hear 1 3 3:a", "event lost", "never of a at 2"),
     ("made 2 a=1; watch 1 a from 2; created 1 2; rest 2; over", "event never came", "a at 2"),
     ("made 2 a=1; watch 1 a from 2; created 1 2; hear 1 2 2:a; rest 2; over", "", ""),
-    // The member is still before the missing event, or past it.
+    // The member still sends old events to another watcher, or has caught up.
     (
         "made 2 b=1; made 3 a=1; watch 1 a from 2; watch 2 b from 2; created 1 3; created 2 3; \
          hear 2 3 2:b; rest 3; over",

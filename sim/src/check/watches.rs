@@ -340,12 +340,12 @@ impl Watches {
             if !watcher.is_created {
                 return object("watch never answered", format!("{} was never created", watcher.describe(*name)));
             }
-            // So is one with rare events, while its member still sends older events to others.
-            let is_due = |revision: i64| {
-                let is_behind = |it: &Watcher| it.member == watcher.member && is_busy(it) && it.heard < revision;
-                revision <= self.at_rest && !self.watchers.values().any(is_behind)
-            };
-            if let Some(missing) = self.next_of(watcher).filter(|missing| is_due(missing.kv.mod_revision)) {
+            // So is one with rare events, while its member still sends old events to others.
+            let is_behind = |it: &Watcher| it.member == watcher.member && is_busy(it) && it.heard < self.at_rest;
+            if self.watchers.values().any(is_behind) {
+                continue;
+            }
+            if let Some(missing) = self.next_of(watcher).filter(|missing| missing.kv.mod_revision <= self.at_rest) {
                 let (who, missing, next) = (watcher.describe(*name), missing.describe(), watcher.next);
                 let story =
                     format!("{who} never received the event of {missing}; it has received everything before {next}");

@@ -26,6 +26,10 @@ impl SimMember {
 
     /// Lets apply and the store finish their work, and commits it. The events are lost.
     pub(crate) fn finish_store(&mut self) {
+        // A compaction waits for the watchers of a large deletion.
+        if let Some(process) = &mut self.process {
+            process.watching.close_all(self.now);
+        }
         // The first commit may be skipped, because it meets one that has waited for the log.
         for _ in 0..3 {
             for _ in 0..MOST_STEPS {
