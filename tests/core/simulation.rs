@@ -221,3 +221,28 @@ knob store_commit_ms 2500
         assert!(trace.contains(&format!("hears of watcher 1: 1 events {event}")), "{event} is not received\n{trace}");
     }
 }
+
+/// Slow disks delay a revocation and a grant of the same ID, so that the first lease's checkpoint follows both.
+#[test]
+fn a_checkpoint_of_a_former_lease_is_set_back() {
+    let (marks, trace) = played_for(
+        "members 3\nuntil 8s\nknob lease_checkpoint_ms 2000\n3s client 1 at 1 grant 7 60\n\
+         4.7s slow-disks by 500ms for 1s\n4.8s client 1 at 1 revoke 7\n4.9s client 2 at 1 grant 7 60",
+        |report| (report.marks, report.trace.expect("the trace is kept")),
+    );
+    assert!(marks.contains_key("checkpoint of a former lease set back"), "{trace}");
+    assert!(trace.contains("checkpoint 7:0]"), "{trace}");
+}
+
+/// The member is killed between two fragments of a response.
+#[test]
+fn a_watcher_that_resumes_within_a_response_receives_all_of_it() {
+    let (marks, trace) = played_for(
+        "members 3\nuntil 8s\nknob watch_fragment_bytes 10\n3s client 1 at 2 watch 1 k to l fragment\n\
+         3.3s client 2 at 1 call txn if version k1 = 0 then put k1 2.1 and put k2 2.2 end\n\
+         3.5s kill 2 for 1s\n4s client 1 at 3 resume 1\nstream 1 #3 late 1s",
+        |report| (report.marks, report.trace.expect("the trace is kept")),
+    );
+    assert!(marks.contains_key("fragments dropped because their stream had ended"), "{trace}");
+    assert!(trace.contains("hears of watcher 1: 2 events 2:k1:put 2:k2:put"), "{trace}");
+}

@@ -18,6 +18,9 @@ const UNREACHED: &[&str] = &[
     "watcher canceled because its events cannot be read",
     // The disk must fail for the copy of a defragmentation, but not for the store in the same commit.
     "commit not repeated in the copy of the store",
+    // Races that 8,500 runs can miss. `tests/core/simulation.rs` plays each.
+    "checkpoint of a former lease set back",
+    "fragments dropped because their stream had ended",
 ];
 
 pub(super) fn is_listed(mark: &str) -> bool {
