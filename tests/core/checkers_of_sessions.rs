@@ -51,14 +51,14 @@ const WATCHES: &[Case] = &[
     ("made 2 a=1; watch 1 a from 2; created 1 2; hear 1 2 2:a; rest 2; over", "", ""),
     // The member still sends old events to another watcher, or has caught up.
     (
-        "made 2 b=1; made 3 a=1; watch 1 a from 2; watch 2 b from 2; created 1 3; created 2 3; \
+        "made 2 b=1; made 3 a=1 b=2; watch 1 a from 2; watch 2 b from 2; created 1 3; created 2 3; \
          hear 2 3 2:b; rest 3; over",
         "",
         "",
     ),
     (
-        "made 2 a=1; made 3 b=1; watch 1 a from 2; watch 2 b from 2; created 1 3; created 2 3; \
-         hear 2 3 3:b; rest 3; over",
+        "made 2 a=1; made 3 b=1; made 4 c=1; watch 1 a from 2; watch 2 b from 2; created 1 4; created 2 4; \
+         hear 2 4 3:b; rest 4; over",
         "event never came",
         "a at 2",
     ),

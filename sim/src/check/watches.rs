@@ -24,7 +24,7 @@
 //!
 //! Each watcher is tracked across all its streams. The events that a watcher receives must be exactly the next
 //! events of the history that match its request, without a gap. At the end of the run, the watcher must have
-//! received all matching events.
+//! received all matching events, unless it or another watcher at its member is still catching up.
 //!
 //! The checker does not check how fast events arrive. It ignores the events of revisions that were compacted before
 //! any member showed them. An event may lack its previous value if a compaction may have removed that value. As in
@@ -340,9 +340,9 @@ impl Watches {
             if !watcher.is_created {
                 return object("watch never answered", format!("{} was never created", watcher.describe(*name)));
             }
-            // So is one with rare events, while its member still sends old events to others.
-            let is_behind = |it: &Watcher| it.member == watcher.member && is_busy(it) && it.heard < self.at_rest;
-            if self.watchers.values().any(is_behind) {
+            // A watcher of rare events may also be only slow, while another one at its member is catching up.
+            let catches_up = |it: &Watcher| it.is_live && is_busy(it) && self.next_of(it).is_some();
+            if self.watchers.values().any(|it| it.member == watcher.member && catches_up(it)) {
                 continue;
             }
             if let Some(missing) = self.next_of(watcher).filter(|missing| missing.kv.mod_revision <= self.at_rest) {
