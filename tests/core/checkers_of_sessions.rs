@@ -52,7 +52,7 @@ const WATCHES: &[Case] = &[
     // The member still sends old events to another watcher, or has caught up.
     (
         "made 2 b=1; made 3 a=1 b=2; watch 1 a from 2; watch 2 b from 2; created 1 3; created 2 3; \
-         hear 2 3 2:b; rest 3; over",
+         hear 2 2 2:b; rest 3; over",
         "",
         "",
     ),
