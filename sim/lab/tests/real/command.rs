@@ -43,8 +43,8 @@ fn each_end_of_a_command_has_its_verdict_and_leaves_nothing() {
 
 #[test]
 fn a_command_finds_the_cluster_and_its_output_stays_text() {
-    // The compaction and the strange keys must not confuse the checkers.
-    let command = r#"set -e; export ETCDCTL_COMMAND_TIMEOUT=60s; echo '<b>go</b>'
+    // The compaction and the strange keys must not confuse the checkers. A login has only the time of a dial.
+    let command = r#"set -e; export ETCDCTL_COMMAND_TIMEOUT=60s ETCDCTL_DIAL_TIMEOUT=60s; echo '<b>go</b>'
         lockstepctl put "$(printf '\377\n.')" v
         lockstepctl put a b; ETCDCTL_USER=root lockstepctl compact 3; lockstepctl del a; echo "$LOCKSTEP_SECONDS s""#;
     let bench = bench("members 3; until 2s; load put every 100ms", command);

@@ -112,7 +112,8 @@ fn of_two_survivors_that_are_forced_at_once_one_serves() {
     // If both have booted before they met, the loser stops as a member that is left out.
     let has_run = cluster.members[loser].log().contains("only one may serve");
     assert_eq!(cluster.members[loser].wait_end().code(), Some(if has_run { 0 } else { 1 }));
-    assert_eq!(cluster.members[loser].log().matches("starting local member").count(), 1, "it has not booted again");
+    let boots = cluster.members[loser].log().matches("starting local member").count();
+    assert_eq!(boots, 1 + usize::from(has_run), "the log also has the boot before the force");
     assert!(cluster.value(1 - loser, "key").is_some());
     if !has_run {
         return assert_refuses(&mut cluster.members[loser], "was forced too");
