@@ -59,7 +59,7 @@ impl Context {
         }
         let timeout = Some(positive("dial-timeout")).filter(|timeout| !timeout.is_zero());
         let mut dialing = Dialing {
-            dialer: Dialer { timeout, ..Dialer::default() },
+            dialer: Dialer::for_client(timeout),
             is_tls: false,
             keepalive_time: positive("keepalive-time"),
             keepalive_timeout: positive("keepalive-timeout"),

@@ -1,6 +1,7 @@
 //! `--discovery-srv`: finds the endpoints of a cluster in DNS.
 
 use lockstep_host::client::discovery::discover;
+use lockstep_host::net::dialer::without_user;
 
 use crate::client::block_on;
 use crate::flags::Flags;
@@ -17,7 +18,12 @@ pub(crate) fn endpoints(flags: &Flags) -> Result<Vec<String>, Failure> {
             return Ok(found);
         }
     }
-    Ok(flags.list("endpoints").iter().map(|endpoint| endpoint.trim().to_owned()).collect())
+    Ok(given(flags).iter().map(|endpoint| endpoint.trim().to_owned()).collect())
+}
+
+/// Returns the values of `--endpoints`, without users and passwords, so that no message repeats them.
+pub(crate) fn given(flags: &Flags) -> Vec<String> {
+    flags.list("endpoints").iter().map(|endpoint| without_user(endpoint)).collect()
 }
 
 /// Returns the endpoints in the records of `domain`. Unless `accepts_insecure` is set, ignores those without TLS, and

@@ -61,7 +61,7 @@ async fn check(endpoint: &str, domain: &str, trusted_ca: &str) -> Result<(), Str
         let common = Settings { trusted_ca_file: trusted_ca.to_owned(), ..Settings::default() };
         let settings = ClientSettings { common, server_name: server_name.to_owned(), ..ClientSettings::default() };
         let tls = if address.is_tls { Some(Arc::new(Client::new(settings)?)) } else { None };
-        let dialer = Dialer { timeout: Some(DIAL_LIMIT), tls, local_address: None };
+        let dialer = Dialer { timeout: Some(DIAL_LIMIT), tls, ..Dialer::default() };
         match dialer.dial(&address, Protocol::Http2).await {
             Ok(_) => return Ok(()),
             Err(why) => error = format!("failed to dial ({why})"),

@@ -20,7 +20,7 @@ use super::widen;
 use crate::client::{Client, Log, Settings, block_on, never};
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::progress;
-use crate::{Context, Failure, code, emit, missing};
+use crate::{Context, Failure, code, discovery, emit, missing};
 
 pub(crate) static PERF_FLAGS: &[Flag] = &[
     flag("load", Kind::Text, "s", "the load: s(small), m(medium), l(large), xl(xLarge)"),
@@ -194,7 +194,7 @@ fn errors(outcome: &Outcome) -> String {
 pub(crate) fn datascale(context: &mut Context) -> Result<(), Failure> {
     let load = Load::of(&context.flags, [10_000, 100_000, 1_000_000, 3_000_000])?;
     let writers = Arc::new(Writers::open(context, load.clients, (512, 512))?);
-    let endpoint = context.flags.list("endpoints").into_iter().next().unwrap_or_default();
+    let endpoint = discovery::given(&context.flags).into_iter().next().unwrap_or_default();
     block_on(async {
         if writers.has_keys().await? {
             let prefix = writers.prefix_shown();

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use crate::client::{Client, Log, Settings, block_on};
 use crate::flags::{Flag, Kind, flag};
 use crate::printer::{Format, Health};
-use crate::{Context, Failure, code, missing, security};
+use crate::{Context, Failure, code, discovery, missing, security};
 
 pub static SHARED: &[Flag] =
     &[flag("cluster", Kind::Bool, "false", "use the endpoints of every member in the cluster's list")];
@@ -117,7 +117,7 @@ pub(super) fn endpoints(context: &Context, settings: &mut Settings) -> Result<Ve
     settings.report = missing::warn_of_one;
     if !context.flags.bool("cluster") {
         let is_discovered = !context.flags.bytes("discovery-srv").is_empty();
-        return Ok(if is_discovered { settings.endpoints.clone() } else { context.flags.list("endpoints") });
+        return Ok(if is_discovered { settings.endpoints.clone() } else { discovery::given(&context.flags) });
     }
     let client = Client::with(settings, settings.endpoints.clone(), Log::Command)?;
     let login = block_on(client.log_in()).map_err(|why| Failure::new(code::ERROR, why));

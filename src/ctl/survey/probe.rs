@@ -47,9 +47,15 @@ pub(crate) async fn ask_within(settings: &Settings, url: &str, limit: Duration) 
         Silence::CertificateExpired => Answer::Unclear(format!("{why}; renew the member's certificate")),
         _ => Answer::Unclear(format!("{why}; check the URL's scheme, --cacert, --cert and --key")),
     };
+    let uses_proxy = settings.dialing.dialer.uses_proxy(&address);
+    let of_proxy =
+        |why| Answer::Unclear(format!("{why}; if it can be reached without HTTPS_PROXY, list it in NO_PROXY"));
     let (mut is_tls, dialing) = (address.is_tls, dialer::try_dial(&settings.dialing.dialer, &address, Protocol::Http1));
     match timeout(limit, dialing).await {
         Ok(Ok(_)) => {}
+        // A proxy that does not lead to inner hosts must not make running members pass for dead.
+        Ok(Err((_, dialer::Error::Dial(why)))) if uses_proxy => return of_proxy(why),
+        Err(_) if uses_proxy => return of_proxy(late(limit)),
         Ok(Err((PermissionDenied, dialer::Error::Dial(why)))) => return Answer::Unclear(why),
         Ok(Err((ConnectionRefused, dialer::Error::Dial(why)))) => return Answer::Closed(why),
         Ok(Err((_, dialer::Error::Dial(why)))) => return Answer::Silent(why),

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -166,7 +165,7 @@ pub async fn connect_to_member(dialing: &Dialing, endpoint: &str) -> Result<(Cha
 
 async fn attempt(dialing: &Dialing, endpoint: &str, speaks_first: bool) -> Result<(Channel, Peer), Failed> {
     let address = dialing.address(endpoint);
-    let (error, tls) = match dial(&dialing.dialer, &address).await {
+    let (error, tls) = match dialing.dialer.dial(&address, Protocol::Http2).await {
         Ok(stream) => {
             let peer = peer_of(&stream);
             match open(dialing, &address, stream, speaks_first).await {
@@ -186,24 +185,6 @@ async fn attempt(dialing: &Dialing, endpoint: &str, speaks_first: bool) -> Resul
         }
     };
     Err(Failed { error, tls })
-}
-
-/// As in grpc-go, `HTTPS_PROXY` applies with and without TLS, but not to this machine or the hosts in `NO_PROXY`.
-async fn dial(dialer: &Dialer, address: &Address) -> Result<Stream, Error> {
-    let variable = |name: &str| {
-        let values = [name.to_owned(), name.to_lowercase()].map(|name| std::env::var(name).unwrap_or_default());
-        values.into_iter().find(|value| !value.is_empty()).unwrap_or_default()
-    };
-    let direct = format!("localhost,127.0.0.0/8,::1,{}", variable("NO_PROXY"));
-    let proxies = Matcher::builder().https(variable("HTTPS_PROXY")).no(direct).build();
-    let uri = if let Socket::Tcp(text) = &address.socket { format!("https://{text}").parse().ok() } else { None };
-    let Some(proxy) = uri.and_then(|uri| proxies.intercept(&uri)) else {
-        return dialer.dial(address, Protocol::Http2).await;
-    };
-    let (host, port) = (proxy.uri().host().unwrap_or_default(), proxy.uri().port_u16().unwrap_or(443));
-    let to_proxy = Address { socket: Socket::Tcp(format!("{host}:{port}")), is_tls: false };
-    let authorization = proxy.basic_auth().and_then(|value| value.to_str().ok());
-    dialer.dial_through(&to_proxy, authorization, address, Protocol::Http2).await
 }
 
 /// The reason for a connection that has failed because, as it seems, only one side uses TLS.

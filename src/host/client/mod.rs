@@ -57,7 +57,6 @@ use self::credentials::{Identity, NOT_ENABLED, Token, needs_login};
 use self::retry::{Avoided, Fault, NO_LEADER, as_received, needs_leader, unserved};
 pub use self::warning::Log;
 use self::warning::{Peer, rpc_error, warning};
-use crate::os::process::masked_url;
 
 /// How the error of a member begins that sends its clients to the other members.
 pub const CANNOT_SERVE: &str = "lockstep: this member cannot serve";
@@ -136,7 +135,7 @@ impl Client {
     /// Fails if there are no endpoints. The error has the text of Go's client.
     pub fn new(settings: &Settings, endpoints: Vec<String>, log: Log) -> Result<Client, String> {
         let Some(first) = endpoints.first() else { return Err("etcdclient: no available endpoints".to_owned()) };
-        let target = settings.dialing.address(&masked_url(first)).shown().to_string();
+        let target = settings.dialing.address(first).shown().to_string();
         Ok(Client { settings: settings.clone(), target, endpoints, log, connection: Arc::default() })
     }
 
@@ -159,7 +158,7 @@ impl Client {
 
     /// A client with the same settings for a single endpoint.
     pub fn at(&self, endpoint: &str) -> Client {
-        let target = self.settings.dialing.address(&masked_url(endpoint)).shown().to_string();
+        let target = self.settings.dialing.address(endpoint).shown().to_string();
         Client { endpoints: vec![endpoint.to_string()], target, connection: Arc::default(), ..self.clone() }
     }
 

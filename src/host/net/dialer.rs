@@ -10,6 +10,7 @@ use http_body_util::Full;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
+use super::https_proxy::{HttpsProxy, Tunnel};
 use super::stream::Stream;
 use super::tls::{self, Protocol};
 use super::{http1, sockets};
@@ -66,6 +67,19 @@ pub fn observe(observer: fn(&Socket, Progress)) -> bool {
     OBSERVER.set(observer).is_ok()
 }
 
+/// An endpoint without the user and the password before its host. As in etcd's clients, they have no effect.
+pub fn without_user(endpoint: &str) -> String {
+    let (scheme, rest) = endpoint.split_at(endpoint.find("://").map_or(0, |at| at + "://".len()));
+    let is_unix = endpoint.starts_with("unix:") || endpoint.starts_with("unixs:");
+    // A password may have a slash. After a port, a slash begins the path.
+    let ends_with_port = |text: &str| text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let authority = rest.split('/').next().filter(|text| ends_with_port(text)).unwrap_or(rest);
+    match authority.rfind('@') {
+        Some(at) if !is_unix => format!("{scheme}{}", &rest[at + 1..]),
+        _ => endpoint.to_owned(),
+    }
+}
+
 impl Address {
     /// Reads an endpoint as etcd's clients do. `is_tls` decides about an endpoint without a scheme.
     pub fn of(endpoint: &str, is_tls: bool) -> Address {
@@ -75,6 +89,7 @@ impl Address {
                 return Address { socket: Socket::Unix(path.to_owned()), is_tls };
             }
         }
+        let endpoint = &without_user(endpoint);
         let host = |rest: &str| Socket::Tcp(rest.split('/').next().unwrap_or_default().to_owned());
         match endpoint.split_once("://") {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => {
@@ -116,9 +131,25 @@ pub struct Dialer {
     pub tls: Option<Arc<tls::Client>>,
     /// The IP address from which TCP connections are made. `None`: the operating system chooses one.
     pub local_address: Option<IpAddr>,
+    /// `None`: all connections are direct, as those between members are.
+    pub https_proxy: Option<Arc<HttpsProxy>>,
 }
 
 impl Dialer {
+    /// The dialer of a client of the v3 API. `HTTPS_PROXY` and `NO_PROXY` choose the route of all its requests.
+    pub fn for_client(timeout: Option<Duration>) -> Dialer {
+        Dialer { timeout, https_proxy: HttpsProxy::from_environment().map(Arc::new), ..Dialer::default() }
+    }
+
+    /// Whether connections to this address go through a proxy. If so, a failed dial tells nothing about the server.
+    pub fn uses_proxy(&self, address: &Address) -> bool {
+        self.tunnel_to(address).is_some()
+    }
+
+    fn tunnel_to(&self, address: &Address) -> Option<Tunnel> {
+        self.https_proxy.as_ref()?.tunnel_to(address)
+    }
+
     /// Opens one connection. A host name may have several addresses, which are raced. `protocol` is what the
     /// caller will speak. An encrypted connection announces it in the handshake.
     pub async fn dial(&self, address: &Address, protocol: Protocol) -> Result<Stream, Error> {
@@ -127,6 +158,13 @@ impl Dialer {
 
     /// `limit` applies to the lookup and to the handshake, beside those of the resolver and of the TLS settings.
     async fn open(&self, address: &Address, protocol: Protocol, limit: Duration) -> Result<Stream, Failed> {
+        match self.tunnel_to(address) {
+            Some(tunnel) => self.open_through(&tunnel, address, protocol).await,
+            None => self.open_directly(address, protocol, limit).await,
+        }
+    }
+
+    async fn open_directly(&self, address: &Address, protocol: Protocol, limit: Duration) -> Result<Stream, Failed> {
         let observer = OBSERVER.get().copied().unwrap_or(|_, _| {});
         observer(&address.socket, Progress::Started);
         let dialed = match &address.socket {
@@ -150,17 +188,28 @@ impl Dialer {
         timeout(limit, self.encrypt(stream, address, protocol)).await.map_err(late)?
     }
 
-    /// Opens a connection through an HTTP proxy. `authorization` is for the proxy.
+    /// Opens a connection through this HTTP proxy.
     pub(crate) async fn dial_through(
         &self,
-        proxy: &Address,
-        authorization: Option<&str>,
+        tunnel: &Tunnel,
         address: &Address,
         protocol: Protocol,
     ) -> Result<Stream, Error> {
-        let Socket::Tcp(host) = &address.socket else { return self.dial(address, protocol).await };
-        let mut stream = self.dial(proxy, Protocol::Http1).await?;
-        let authorization = authorization.map(|value| format!("Proxy-Authorization: {value}\r\n")).unwrap_or_default();
+        self.open_through(tunnel, address, protocol).await.map_err(|Failed(_, error)| error)
+    }
+
+    async fn open_through(&self, tunnel: &Tunnel, address: &Address, protocol: Protocol) -> Result<Stream, Failed> {
+        let Socket::Tcp(host) = &address.socket else {
+            return self.open_directly(address, protocol, Duration::MAX).await;
+        };
+        let failed = |why: String| {
+            let text = format!("tcp {host} through the proxy {}: {why}", tunnel.proxy.shown());
+            Failed(io::ErrorKind::Other, Error::Dial(text))
+        };
+        let opened = self.open_directly(&tunnel.proxy, Protocol::Http1, Duration::MAX).await;
+        let mut stream = opened.map_err(|Failed(_, error)| failed(error.to_string()))?;
+        let header = |value| format!("Proxy-Authorization: {value}\r\n");
+        let authorization = tunnel.authorization.as_ref().map(header).unwrap_or_default();
         let request = format!("CONNECT {host} HTTP/1.1\r\nHost: {host}\r\n{authorization}\r\n");
         let mut response = Vec::new();
         let exchange = async {
@@ -172,11 +221,10 @@ impl Dialer {
             Ok::<_, io::Error>(())
         };
         let answered = timeout(self.timeout.unwrap_or(Duration::MAX), exchange).await;
-        let failed = |why: String| Error::Dial(format!("tcp {host} through {}: {why}", proxy.shown()));
         answered.map_err(|_| failed("i/o timeout".to_owned()))?.map_err(|why| failed(errno_text(&why)))?;
         let status = String::from_utf8_lossy(&response).lines().next().unwrap_or_default().to_owned();
         match status.split(' ').nth(1) {
-            Some("200") => self.encrypt(stream, address, protocol).await.map_err(|Failed(_, error)| error),
+            Some("200") => self.encrypt(stream, address, protocol).await,
             _ => Err(failed(status)),
         }
     }

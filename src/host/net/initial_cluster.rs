@@ -2,11 +2,12 @@
 //! the resolution of host names.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use lockstep_core::member::membership::ids;
 
+use super::hosts_file;
 use super::sockets::lookup_failure;
 use super::url::{self, Url};
 
@@ -170,8 +171,7 @@ fn resolve(url: &Url, deadline: Instant) -> Result<String, String> {
 
 /// Resolves a host name or IP address to one socket address, preferably an IPv4 address. Blocks.
 pub fn address_of(host: &str, port: u16) -> Result<SocketAddr, String> {
-    let found = (host, port).to_socket_addrs().map_err(|error| lookup_failure(host, &error))?;
-    let addresses: Vec<SocketAddr> = found.collect();
+    let addresses = hosts_file::lookup(host, port).map_err(|error| lookup_failure(host, &error))?;
     let address = addresses.iter().find(|address| address.is_ipv4()).or(addresses.first());
     address.copied().ok_or_else(|| format!("lookup {host}: no such host"))
 }

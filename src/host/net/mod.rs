@@ -3,6 +3,8 @@
 //! ```text
 //! stream             a connection, with or without TLS
 //! dialer             opens connections
+//! https_proxy        which connections of clients go through an HTTP proxy
+//! hosts_file         names and addresses in `/etc/hosts`
 //! sockets            looks names up, and races their addresses
 //! http1              the HTTP/1 client
 //! acceptor           accepts connections
@@ -18,7 +20,9 @@
 
 pub mod acceptor;
 pub mod dialer;
+mod hosts_file;
 pub mod http1;
+pub mod https_proxy;
 pub mod initial_cluster;
 pub mod limited;
 pub mod peer_codec;

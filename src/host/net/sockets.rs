@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::stream::Stream;
-use super::tcp;
+use super::{hosts_file, tcp};
 use crate::os::errno_text;
 
 /// The next address is tried when an attempt has failed, or has taken this long, as in Go.
@@ -97,11 +98,11 @@ pub(super) async fn resolve(text: &str, limit: Duration, from: Option<IpAddr>) -
     let host = if host.is_empty() { "127.0.0.1" } else { host };
     // A URL escapes the `%` before the zone of an IPv6 address.
     let host = &*host.replacen("%25", "%", 1);
-    let found = match timeout(limit, tokio::net::lookup_host((host, port))).await {
+    let found = match timeout(limit, lookup(host, port)).await {
         Ok(found) => found.map_err(|error| format!("tcp: {}", lookup_failure(host, &error)))?,
         Err(_) => return Err(format!("tcp: lookup {host}: i/o timeout")),
     };
-    let usable = found.filter(|address| from.is_none_or(|from| from.is_ipv4() == address.is_ipv4()));
+    let usable = found.into_iter().filter(|address| from.is_none_or(|from| from.is_ipv4() == address.is_ipv4()));
     let mut counts = [0, 0];
     let mut ranked = Vec::from_iter(usable.map(|address| {
         let count = &mut counts[usize::from(address.is_ipv4())];
@@ -114,6 +115,14 @@ pub(super) async fn resolve(text: &str, limit: Duration, from: Option<IpAddr>) -
         Some(from) => Err(format!("tcp {from}->{host}: no suitable address found")),
         None => Err(format!("tcp: lookup {host}: no such host")),
     }
+}
+
+async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = host.parse() {
+        return Ok(vec![SocketAddr::new(address, port)]);
+    }
+    let host = host.to_owned();
+    spawn_blocking(move || hosts_file::lookup(&host, port)).await?
 }
 
 /// The standard library passes on only the text of `getaddrinfo`'s error.

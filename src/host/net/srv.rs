@@ -4,12 +4,17 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig};
+use hickory_resolver::config::{ResolveHosts, ResolverConfig, ResolverOpts};
 use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use hickory_resolver::system_conf::parse_resolv_conf;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::hosts_file;
 
 /// The time after which the next server is asked, too.
 const HEAD_START: Duration = Duration::from_secs(1);
@@ -45,14 +50,7 @@ pub async fn lookup(service: &str, domain: &str) -> Result<Vec<Record>, String> 
 
 /// Returns all names that `/etc/hosts` has for an address, or else those that DNS has.
 pub(crate) async fn names_of(address: IpAddr) -> Vec<String> {
-    let hosts = tokio::fs::read("/etc/hosts").await.unwrap_or_default();
-    let mut names = Vec::new();
-    for line in String::from_utf8_lossy(&hosts).lines() {
-        let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
-        if words.next().and_then(|word| word.parse::<IpAddr>().ok()).is_some_and(|it| it.to_canonical() == address) {
-            names.extend(words.map(str::to_owned));
-        }
-    }
+    let mut names = spawn_blocking(move || hosts_file::names_of(address)).await.unwrap_or_default();
     if names.is_empty() {
         for data in ask(address.into(), RecordType::PTR).await.unwrap_or_default() {
             if let RData::PTR(name) = data {
@@ -70,31 +68,70 @@ fn is_host_name(name: &str) -> bool {
 
 /// Asks the servers in their order, because an operator lists the one first that knows the private names. hickory would
 /// either race them, or spend all its time on a dead one.
+///
+/// Records count at once. A denial counts when the earlier servers have ended, or have had as much time as Go gives
+/// them: one timeout for each name that the search list leads to.
 async fn ask(name: Name, kind: RecordType) -> Result<Vec<RData>, NetError> {
-    // As for the C library, DNS runs on this host if `/etc/resolv.conf` names no server.
-    let mut text = tokio::fs::read("/etc/resolv.conf").await.unwrap_or_default();
-    if !text.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"nameserver")) {
-        text.extend(b"\nnameserver 127.0.0.1\n");
-    }
-    let (config, mut options) = parse_resolv_conf(text)?;
-    options.timeout = options.timeout.max(HEAD_START);
-    options.use_hosts_file = ResolveHosts::Never;
-    let last = (config.name_servers().len() as u32).saturating_sub(1);
-    let ask_one = async |(position, server): (u32, &NameServerConfig)| {
-        tokio::time::sleep(HEAD_START * position).await;
-        let alone =
-            ResolverConfig::from_parts(config.domain().cloned(), config.search().to_vec(), vec![server.clone()]);
+    let (config, options) = configuration().await?;
+    let servers = config.name_servers();
+    let ask_one = async |position: usize| {
+        sleep(HEAD_START * position as u32).await;
+        let alone = ResolverConfig::from_parts(None, config.search().to_vec(), vec![servers[position].clone()]);
         let builder = TokioResolver::builder_with_config(alone, TokioRuntimeProvider::new());
         match builder.with_options(options.clone()).build()?.lookup(name.clone(), kind).await {
             Ok(found) => Ok(found.answers().iter().map(|record| record.data.clone()).collect()),
             // An empty answer may only mean that this server does not ask others, so the next one is asked.
-            Err(error) if error.is_nx_domain() || error.is_no_records_found() && position == last => Ok(Vec::new()),
+            Err(error) if error.is_nx_domain() || error.is_no_records_found() && position + 1 == servers.len() => {
+                Ok(Vec::new())
+            }
             Err(error) => Err(error),
         }
     };
-    let mut asking = Vec::new();
-    for server in (0..).zip(config.name_servers()) {
-        asking.push(Box::pin(ask_one(server)));
+    let ask_one = &ask_one;
+    let deadline = Instant::now() + options.timeout * (config.search().len() as u32 + 1);
+    let mut unanswered = Vec::from_iter(0..servers.len());
+    let mut asking = FuturesUnordered::new();
+    for position in 0..servers.len() {
+        asking.push(async move { (position, ask_one(position).await) });
     }
-    Ok(futures_util::future::select_ok(asking).await?.0)
+    let mut first_denier: Option<usize> = None;
+    loop {
+        let next = match first_denier {
+            None => asking.next().await,
+            Some(denier) if unanswered.iter().all(|position| *position > denier) => None,
+            Some(_) => timeout_at(deadline, asking.next()).await.unwrap_or(None),
+        };
+        let Some((position, answer)) = next else { return Ok(Vec::new()) };
+        unanswered.retain(|other| *other != position);
+        match answer {
+            Ok(found) if !found.is_empty() => return Ok(found),
+            Ok(_) => first_denier = Some(position.min(first_denier.unwrap_or(position))),
+            Err(error) if unanswered.is_empty() && first_denier.is_none() => return Err(error),
+            Err(_) => {}
+        }
+    }
+}
+
+/// The settings in `/etc/resolv.conf`. The search list is complete without the domain.
+async fn configuration() -> Result<(ResolverConfig, ResolverOpts), NetError> {
+    let file = tokio::fs::read("/etc/resolv.conf").await.unwrap_or_default();
+    let mut text = String::from_iter(String::from_utf8_lossy(&file).lines().map(without_odd_domains));
+    // As for the C library, DNS runs on this host if the file names no server.
+    if !text.lines().any(|line| line.starts_with("nameserver")) {
+        text += "nameserver 127.0.0.1\n";
+    }
+    let (config, mut options) = parse_resolv_conf(text)?;
+    options.timeout = options.timeout.max(HEAD_START);
+    options.use_hosts_file = ResolveHosts::Never;
+    // The list is that of the later one of `search` and `domain`. Without either, the domain is that of this host.
+    let search =
+        if config.search().is_empty() { Vec::from_iter(config.domain().cloned()) } else { config.search().to_vec() };
+    Ok((ResolverConfig::from_parts(None, search, config.name_servers().to_vec()), options))
+}
+
+/// A line without the search domains for which hickory would refuse the whole file, such as `a.test\032b.test`.
+fn without_odd_domains(line: &str) -> String {
+    let has_domains = matches!(line.split_whitespace().next(), Some("search" | "domain"));
+    let words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
+    Vec::from_iter(words.filter(|word| !has_domains || Name::from_str_relaxed(word).is_ok())).join(" ") + "\n"
 }

@@ -140,7 +140,7 @@ pub fn check_host(urls: &[Url]) -> Result<(), String> {
 }
 
 /// Splits `host:port` like Go's `net.SplitHostPort`.
-fn split_host_port(authority: &str) -> Result<(&str, &str), ()> {
+pub(super) fn split_host_port(authority: &str) -> Result<(&str, &str), ()> {
     let colon = authority.rfind(':').ok_or(())?;
     let (host, port) = (&authority[..colon], &authority[colon + 1..]);
     if let Some(inner) = host.strip_prefix('[') {

@@ -37,21 +37,23 @@ pub fn arguments() -> &'static [OsString] {
 /// The value of a flag, with an `x` for each byte of a secret.
 pub(crate) fn masked(flag: &[u8], value: &[u8]) -> Vec<u8> {
     let after = |byte, from: usize| Some(from + value[from..].iter().position(|it| *it == byte)? + 1);
-    let in_url = || {
-        let login = value.windows(3).position(|it| it == b"://")? + 3;
-        Some(after(b':', login)?..after(b'@', login)? - 1)
+    // A value may be a list of URLs.
+    let starts = Vec::from_iter((0..value.len()).filter(|at| value[*at..].starts_with(b"://")).map(|at| at + 3));
+    let in_url = |(nth, start): (usize, &usize)| {
+        let end = starts.get(nth + 1).copied().unwrap_or(value.len());
+        Some(after(b':', *start)?..value[..end].iter().rposition(|it| *it == b'@')?)
     };
-    let secret = match flag {
+    let secrets = match flag {
         _ if flag.ends_with(b"password") && !flag.ends_with(b"no-password") || flag.ends_with(b"jwt-token") => {
-            Some(0..value.len())
+            Vec::from_iter(Some(0..value.len()))
         }
         _ if flag.ends_with(b"user") || flag.ends_with(b"username") || flag == b"-u" => {
-            after(b':', 0).map(|start| start..value.len())
+            Vec::from_iter(after(b':', 0).map(|start| start..value.len()))
         }
-        _ => in_url(),
+        _ => starts.iter().enumerate().filter_map(in_url).collect(),
     };
     let mut shown = value.to_vec();
-    secret.and_then(|secret| shown.get_mut(secret)).unwrap_or_default().fill(b'x');
+    secrets.into_iter().for_each(|secret| shown.get_mut(secret).unwrap_or_default().fill(b'x'));
     shown
 }
 

@@ -31,7 +31,7 @@ pub(super) fn to_members(flags: &Flags, endpoints: &[String]) -> Result<Dialing,
         );
     }
     let mut dialing = Dialing {
-        dialer: Dialer { timeout: Some(DIAL_LIMIT), ..Dialer::default() },
+        dialer: Dialer::for_client(Some(DIAL_LIMIT)),
         is_tls: false,
         keepalive_time: duration(flags, "dial-keepalive-time"),
         keepalive_timeout: duration(flags, "dial-keepalive-timeout"),
@@ -72,7 +72,7 @@ pub(super) fn for_metrics(common: &Settings) -> Result<Arc<Server>, String> {
 /// Prepares connections from the proxy to itself.
 pub(super) fn to_itself(own: Option<&Settings>, url: &str) -> Result<Dialing, String> {
     let mut dialing = Dialing {
-        dialer: Dialer { timeout: Some(DIAL_LIMIT), ..Dialer::default() },
+        dialer: Dialer::for_client(Some(DIAL_LIMIT)),
         is_tls: false,
         keepalive_time: Duration::ZERO,
         keepalive_timeout: Duration::ZERO,

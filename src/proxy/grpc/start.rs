@@ -7,6 +7,7 @@ use axum::Router;
 use lockstep_host::client::channel::Dialing;
 use lockstep_host::client::credentials::Identity;
 use lockstep_host::client::{self, Client, Log};
+use lockstep_host::net::dialer::without_user;
 use lockstep_host::net::tls::{Server, Settings};
 use lockstep_host::net::url::Url;
 use lockstep_host::os::open_files;
@@ -118,7 +119,7 @@ impl Members {
         let discovered = discovery::endpoints(flags, &flags.text("cacert")).await?;
         let mut endpoints: Vec<String> = discovered.into_iter().map(|found| found.endpoint).collect();
         if endpoints.is_empty() {
-            endpoints = flags.list("endpoints").iter().map(|endpoint| endpoint.trim().to_owned()).collect();
+            endpoints = flags.list("endpoints").iter().map(|endpoint| without_user(endpoint.trim())).collect();
         }
         if endpoints.is_empty() {
             return Err("etcdclient: no available endpoints".to_owned().into());

@@ -66,7 +66,7 @@ impl Keys {
     async fn open(service: &Service) -> Result<Keys, Failure> {
         let timeout = Some(service.dial_timeout).filter(|timeout| !timeout.is_zero());
         let mut dialing = Dialing {
-            dialer: Dialer { timeout, ..Dialer::default() },
+            dialer: Dialer::for_client(timeout),
             is_tls: false,
             keepalive_time: service.keepalive_time,
             keepalive_timeout: service.keepalive_timeout,

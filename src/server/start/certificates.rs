@@ -176,12 +176,12 @@ impl Certificates {
 
     /// Opens connections to other members, from `local_address` if it is set.
     pub fn dialer(&self, local_address: Option<IpAddr>) -> Dialer {
-        Dialer { timeout: None, tls: self.outgoing.clone(), local_address }
+        Dialer { tls: self.outgoing.clone(), local_address, ..Dialer::default() }
     }
 
     /// Opens connections to the client ports of members.
     pub fn dialer_to_clients(&self, timeout: Option<Duration>) -> Dialer {
-        Dialer { timeout, tls: self.to_clients.clone(), local_address: None }
+        Dialer { timeout, tls: self.to_clients.clone(), ..Dialer::default() }
     }
 
     /// Reads the files again whenever they have changed, until the member stops. If a new file is broken, the old

@@ -4,12 +4,14 @@
 mod by_url;
 pub mod network;
 
+use std::net::UdpSocket;
 use std::path::Path;
+use std::time::Duration;
 
 use lockstep::proto::etcdserverpb::RangeRequest;
 use lockstep_server::config;
 
-use self::network::in_private_network;
+use self::network::{FIRST_SERVER, in_private_network, respond};
 use crate::config::flags::complaint;
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::oracle::Etcd;
@@ -77,8 +79,8 @@ fn members_and_clients_use_dns() {
         cluster.start_all();
         check_cluster(&cluster);
 
-        // The domain is found in the search list, too.
-        dns.configure("search nowhere.test example.test\n");
+        // The domain is found in the search list, too. An odd entry there is passed over.
+        dns.configure("search nowhere.test odd.test\\032one.test example.test\n");
         let short = records.replace(".example.test SRV", ".short.example.test SRV");
         dns.set_zone(&format!("{hosts}{records}{short}"));
         for program in both_ctls() {
@@ -176,6 +178,36 @@ fn errors_of_dns_name_the_record_and_the_cause() {
             let is_expected = error.starts_with(&first) && error.contains(expected);
             assert!(ended.code == Some(1) && is_expected, "{domain}: {error}");
         }
+    });
+}
+
+/// The error names the endpoint that was found, and so the record.
+#[test]
+fn the_first_server_and_the_later_line_decide() {
+    in_private_network(|dns| {
+        let found = |domain: &str| {
+            let flags = ["--discovery-srv", domain, "--insecure-discovery=false", "--endpoints=", "get", "a"];
+            ctl(&lockstepctl(), &flags).stderr
+        };
+        dns.set_zone("_etcd-client._tcp.x.a.test SRV 0 0 1 a.test\n_etcd-client._tcp.x.b.test SRV 0 0 1 b.test");
+        std::fs::write("/etc/resolv.conf", "nameserver 127.0.0.1\ndomain a.test\nsearch b.test").expect("a file");
+        assert!(found("x").contains("http://b.test.:1"));
+
+        // The first server answers only after the second one has denied the name.
+        let private = UdpSocket::bind(FIRST_SERVER).expect("a network without other servers");
+        std::thread::spawn(move || {
+            let mut query = [0; 512];
+            while let Ok((length, client)) = private.recv_from(&mut query) {
+                let response = respond(&query[..length], "_etcd-client._tcp.c.test SRV 0 0 1 c.test", false);
+                let socket = private.try_clone().expect("a socket");
+                std::thread::spawn(move || {
+                    std::thread::sleep(Duration::from_millis(1_300));
+                    response.map(|response| socket.send_to(&response, client))
+                });
+            }
+        });
+        dns.configure("options timeout:10\n");
+        assert!(found("c.test").contains("http://c.test.:1"));
     });
 }
 

@@ -7,5 +7,6 @@ pub mod mirror;
 pub mod missing;
 pub mod reference;
 pub mod retries;
+pub mod routes;
 pub mod tls;
 pub mod v2;

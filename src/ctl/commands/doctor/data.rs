@@ -87,7 +87,11 @@ async fn read(client: &Client, member: &Member, serializable: bool) -> Result<Op
     match client.at(&member.endpoint).range_until(client.deadline(), request).await {
         Ok(response) => Ok(Some(response.header.unwrap_or_default().revision)),
         Err(why) if REFUSALS.iter().any(|refusal| why.ends_with(refusal)) => Ok(None),
-        Err(why) => Err(why),
+        // A call that has found no connection reports only its deadline.
+        Err(why) => match connect(&client.settings, &member.endpoint).await {
+            Ok(()) => Err(why),
+            Err(of_dial) => Err(format!("{why}: {of_dial}")),
+        },
     }
 }
 

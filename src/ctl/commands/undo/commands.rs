@@ -2,6 +2,8 @@
 
 use std::os::unix::ffi::OsStringExt;
 
+use lockstep_host::net::dialer::without_user;
+
 use crate::commands::snapshot::path_of;
 use crate::flags::{Flags, Kind};
 use crate::{Context, GLOBAL};
@@ -73,6 +75,7 @@ pub(crate) fn word(bytes: &[u8]) -> String {
 fn printed(name: &str, value: &[u8]) -> Vec<u8> {
     match name {
         "user" => value.iter().copied().take_while(|byte| *byte != b':').collect(),
+        "endpoints" => Vec::from_iter(String::from_utf8_lossy(value).split(',').map(without_user)).join(",").into(),
         _ if FILES.contains(&name) => absolute(value),
         _ => value.to_vec(),
     }

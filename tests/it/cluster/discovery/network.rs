@@ -16,8 +16,9 @@ const TYPE_A: u16 = 1;
 const TYPE_PTR: u16 = 12;
 const TYPE_SRV: u16 = 33;
 const SERVER: &str = "127.0.0.1:53";
-/// The first server does not answer, so that the second one has to be asked.
-const RESOLV_CONF: &str = "nameserver 127.0.0.9\nnameserver 127.0.0.1\n";
+pub const FIRST_SERVER: &str = "127.0.0.9:53";
+/// The first server does not answer, so that the second one has to be asked. Each denial waits for the timeout.
+const RESOLV_CONF: &str = "nameserver 127.0.0.9\nnameserver 127.0.0.1\noptions timeout:1\n";
 
 /// The DNS server and its configuration.
 pub struct Dns {
