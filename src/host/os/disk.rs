@@ -372,9 +372,13 @@ fn create_dirs(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Free bytes that an unprivileged process can use for new files on the file system of `path`.
+/// Free bytes that an unprivileged process can use for new files on the file system of `path`. It is `u64::MAX` if the
+/// file system reports no size, as ramfs and some FUSE mounts do.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     let stats = statvfs(path)?;
+    if stats.f_blocks == 0 && stats.f_bavail == 0 {
+        return Ok(u64::MAX);
+    }
     // A file system without a table of inodes reports none at all.
     let lacks_inodes = stats.f_files > 0 && stats.f_favail == 0;
     Ok(if lacks_inodes { 0 } else { stats.f_bavail.saturating_mul(stats.f_frsize) })

@@ -205,5 +205,5 @@ impl Node {
 pub(crate) fn free_bytes_of(settings: &Settings) -> [Option<u64>; 2] {
     let root = settings.data_dir.clone().unwrap_or_default();
     let dirs = [root.join(SNAP_DIR), settings.wal_dir.clone().unwrap_or_else(|| root.join(WAL_DIR))];
-    dirs.map(|dir| free_bytes(dir.ancestors().find(|dir| dir.exists())?).ok())
+    dirs.map(|dir| free_bytes(dir.ancestors().find(|dir| dir.exists())?).ok().filter(|free| *free < u64::MAX))
 }

@@ -18,7 +18,8 @@ use crate::util::ctl::Ctl;
 use crate::util::disks::Disks;
 use crate::util::http::http_get;
 use crate::util::process::lockstepd;
-use crate::util::volume::Volume;
+use crate::util::skip::skip;
+use crate::util::volume::{self, Volume};
 use crate::util::wait::{PATIENCE, eventually};
 
 const DAY_S: u64 = 86_400;
@@ -340,6 +341,18 @@ fn a_scheduled_backup_leaves_free_disk_space() {
     assert!(!member.log().contains("took a backup"));
     volume.remove_ballast();
     eventually("a backup", || member.log().contains("took a backup"));
+}
+
+#[test]
+fn a_file_system_that_reports_no_size_is_not_full() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let dir = folder.path().to_str().expect("text");
+    if !volume::run(&["mount", "-t", "ramfs", "-o", "mode=0700", "none", dir]) {
+        return skip("no ramfs can be mounted here");
+    }
+    let _volume = Volume::mounted(folder.path());
+    let cluster = Cluster::lockstep(1, &[&format!("--backup-dir={dir}")]);
+    Ctl::of(&cluster).ok("backups now");
 }
 
 #[test]
