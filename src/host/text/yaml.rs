@@ -54,6 +54,8 @@ struct Parser<'a> {
     events: libyaml_safer::Parser<&'a [u8]>,
     /// That of the last event.
     line: usize,
+    /// The number of the last line, if that has text and lacks a line end.
+    open_line: Option<usize>,
     /// `None` while the node of an anchor is being read.
     anchors: BTreeMap<String, Option<Node>>,
 }
@@ -76,13 +78,15 @@ pub fn parse(text: &str) -> Result<Document, Error> {
     // Editors leave tabs in empty lines and before comments, which libyaml refuses.
     let is_idle = |line: &str| line.contains('\t') && line.trim().chars().next().is_none_or(|first| first == '#');
     let spaced = |line: &str| if is_idle(line) { line.replace('\t', " ") + "\n" } else { format!("{line}\n") };
+    let is_open = text.rsplit('\n').next().is_some_and(|last| !last.trim().is_empty());
+    let open_line = is_open.then(|| text.lines().count());
     let text = String::from_iter(text.lines().map(spaced));
     // libyaml refuses these without telling the line.
     if let Some(at) = text.lines().position(|line| line.contains(|c: char| c.is_control() && !"\t\r\u{85}".contains(c)))
     {
         return Err(Error::new(at + 1, "found unprintable character"));
     }
-    let mut parser = Parser { events: libyaml_safer::Parser::new(), line: 1, anchors: BTreeMap::new() };
+    let mut parser = Parser { events: libyaml_safer::Parser::new(), line: 1, open_line, anchors: BTreeMap::new() };
     parser.events.set_input(text.as_bytes());
     let _stream_start = parser.next()?;
     if parser.next()?.data == EventData::StreamEnd {
@@ -113,7 +117,12 @@ impl Parser<'_> {
         let too_deep = || Error { line, text: format!("nested more than {MAX_DEPTH} levels deep") };
         let (anchor, node) = match event.data {
             EventData::Alias { anchor } => return self.alias(&anchor, line).map(Some),
-            EventData::Scalar { anchor, tag, value, style, .. } => {
+            EventData::Scalar { anchor, tag, mut value, style, .. } => {
+                // The library panics in a block text without a line end, so `parse` has added one.
+                let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
+                if is_block && self.open_line == Some(event.end_mark.line as usize) && value.ends_with('\n') {
+                    value.pop();
+                }
                 self.anchors.extend(anchor.clone().map(|name| (name, None)));
                 (anchor, scalar(line, &value, style == ScalarStyle::Plain, tag.as_deref())?)
             }

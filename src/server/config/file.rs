@@ -348,7 +348,11 @@ fn expected(kind: Kind) -> &'static str {
 fn explain(path: &str, text: &str, error: &yaml::Error) -> String {
     // The parser reports the end of the text as a line of its own.
     let line = error.line.min(text.lines().count()).max(1);
-    let special = text.lines().nth(line - 1).and_then(|line| look_alike(line.as_bytes()));
-    let special = special.map(|special| format!(" ({special})")).unwrap_or_default();
+    // With a special space after its colon, the first key is a text, and the parser stops at the next key.
+    let first = text.lines().position(|line| line.contains(':') && !line.trim_start().starts_with('#'));
+    let is_text = |at: &usize| *at < line && text.lines().nth(*at).is_some_and(|first| !first.contains(": "));
+    let special_in = |at: usize| Some((at + 1, format!(" ({})", look_alike(text.lines().nth(at)?.as_bytes())?)));
+    let special = first.filter(is_text).and_then(special_in).or_else(|| special_in(line - 1));
+    let (line, special) = special.unwrap_or((line, String::new()));
     format!("{path}:{line}: {}{special}", error.text)
 }

@@ -69,6 +69,7 @@ const GOOD: &[(By, &str, &str)] = &[
     (Both, "x: [-, a]\nname: m1\n...\n}\n", "--name=m1"),
     (Both, "{name: m1}\n}\n", "--name=m1"),
     // Other styles of values.
+    (Both, "name: |\n  m1", "--name=m1"),
     (Both, "name: >-\n  m\n  1\ndata-dir: |- # x\n  d\n", "--name=m\u{a0}1 --data-dir=d"),
     (Both, "advertise-client-urls: >\n  http://a:1,\n  http://b:1\n", "--advertise-client-urls=http://a:1,http://b:1"),
     (Both, "advertise-client-urls:\n  http://a:1,\n  http://b:1\n", "--advertise-client-urls=http://a:1,http://b:1"),
@@ -285,6 +286,15 @@ fn an_entry_of_a_list_may_contain_a_comma() {
     );
     let loaded = load_file(dir.path()).expect("a configuration").config;
     assert_eq!(loaded.peer_tls.allowed_common_names, ["Example, Inc.", "b"]);
+}
+
+/// Such a key is the start of a text, so the parser stops only at the next key.
+#[test]
+fn a_special_space_after_the_first_key_is_blamed_on_its_line() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join(FILE), "# a: b\nname:\u{a0}m1\n\ndata-dir: d\n").unwrap();
+    let error = load_file(dir.path()).err().expect("an error");
+    assert!(error.starts_with("c.yml:2: ") && error.contains("U+00A0"), "{error}");
 }
 
 /// The member would start with all defaults, in another data directory than before.
