@@ -169,6 +169,7 @@ const CLUSTERS: &[Case<Answers>] = &[
     (|c| { c.pages[2]["version"] = Value::Null; c.metrics[2] = "etcd_server_version{server_version=\"3.5.1\"} 1" }, "warning versions", "import --check"),
     (|c| c.report(0, Some("backup_fails"), "x"), "warning backups a", "backups now"),
     (|c| c.report(0, Some("archive_fails"), "x"), "warning backups a", "archive verify"),
+    (|c| { c.pages[0]["version"] = Value::Null; c.metrics[0] = "etcd_server_version{server_version=\"3.7.5\"} 1"; c.report(1, Some("archive_behind"), "x") }, "warning backups b, warning versions", "--endpoints=http://a move-leader b"),
     (|c| c.report(0, Some("slow_watcher"), "x"), "warning clients a", "top --callers"),
     (|c| c.report(0, Some("of_a_later_release"), "x"), "warning versions a", "of its release"),
     (|c| { c.set_all("alarms", json!([{ "alarm": "NOSPACE", "member_id": "b" }])); c.set_all("callers", json!({ "largest": [{ "name": "/x/", "total_bytes": 9, "history_bytes": 8 }] })) }, "critical alarms b", "/x/ has 9 B, of which 8 B are history"),

@@ -260,7 +260,18 @@ impl Judge<'_> {
                 }
                 Some(Code::ArchiveFails | Code::ArchiveBehind) => {
                     let finding = found.add(severity, "backups", name, text);
-                    finding.cure("Check the bucket of its --archive-url", "lockstepctl archive verify URL".to_owned());
+                    let leading_etcd = self.members.iter().find(|member| member.leads() && member.is_etcd());
+                    match leading_etcd.filter(|_| problem.code == Some(Code::ArchiveBehind)) {
+                        Some(etcd) if self.view.votes(member) => finding.cure(
+                            "Nothing is archived while an etcd is the leader, so transfer the leadership",
+                            self.shell.at(&etcd.endpoint, &format!("move-leader {}", quoted(&member.status.member_id))),
+                        ),
+                        Some(_) => {
+                            finding.advise("Nothing is archived while an etcd is the leader, so finish the migration")
+                        }
+                        None => finding
+                            .cure("Check the bucket of its --archive-url", "lockstepctl archive verify URL".to_owned()),
+                    };
                     finding.cure("Until the archive works, save snapshots", self.ctl(SAVE));
                 }
                 Some(Code::SlowWatcher) => {
