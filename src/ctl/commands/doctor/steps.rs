@@ -55,9 +55,7 @@ impl Steps<'_> {
     pub(super) fn replace(&self, faulty: &Member) -> Vec<Step> {
         let (view, entry) = (self.view, self.view.entry_of(faulty));
         let name = entry.map(|entry| &*entry.name).filter(|name| !name.is_empty()).unwrap_or(faulty.name());
-        // The pages of earlier releases have no peer URLs.
-        let urls =
-            entry.map(|entry| &entry.peer_urls[..]).filter(|urls| !urls.is_empty()).unwrap_or(faulty.peer_urls());
+        let urls = entry.map_or(faulty.peer_urls(), |entry| &entry.peer_urls);
         let others = Vec::from_iter(view.listed().iter().filter(|it| entry.is_none_or(|entry| entry.id != it.id)));
         let peers = others.iter().filter(|other| !other.is_replica || view.takes_learner_place(other)).count();
         let are_others_sound = view.sound_voters().count() == peers && peers >= view.needed();

@@ -34,10 +34,6 @@ pub(super) fn lines(answers: &Survey, width: usize) -> Vec<String> {
     if silent > 0 {
         lines.extend(wrap(&format!("! not counted: {silent} of the members; {MISSING}"), width));
     }
-    let lacks_columns = |callers: &serde_json::Value| callers.is_object() && callers["slow_watchers"].is_null();
-    if answers.members.iter().any(|member| lacks_columns(&member.json["callers"])) {
-        lines.extend(wrap("! members of the previous release count no WRITTEN, WATCHES, UNREAD or HISTORY", width));
-    }
     let covered_ms = reports(answers).map(|callers| callers.covered_ms).max();
     lines.extend(covered_ms.map(|covered_ms| format!("the load of the last {} s", covered_ms.div_ceil(1_000))));
     let mut section = |head: &[&str], rows: Rows| {
