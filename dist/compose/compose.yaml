@@ -3,7 +3,7 @@
 name: lockstep
 
 x-member: &member
-  image: localhost/lockstep:0.7.0
+  image: localhost/lockstep:0.8.0
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

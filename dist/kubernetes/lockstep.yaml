@@ -79,7 +79,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: lockstep}
       containers:
         - name: lockstep
-          image: localhost/lockstep:0.7.0
+          image: localhost/lockstep:0.8.0
           env:
             - name: ETCD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}

@@ -8,7 +8,7 @@ import time
 from commands import eventually, refused, run
 from release import CHART, ORACLES, PLAIN, ROOT, Release
 
-RELEASED = "2a616041"  # 0.6.0
+RELEASED = "89119daf"  # 0.7.0
 
 
 def bitnami(release: Release) -> None:
@@ -54,15 +54,15 @@ def bitnami(release: Release) -> None:
 
 
 def released(release: Release) -> None:
-    """A release of 0.6.0's chart and programs upgrades."""
-    with release.step("install 0.6.0", 3):
+    """A release of 0.7.0's chart and programs upgrades."""
+    with release.step("install 0.7.0", 3):
         settings = "--set=auth.rbac.create=true"
         release.helm("install", "lockstep", released_chart(release), settings)
         release.client.password = release.root_password()
     release.write()
     with release.step("upgrade with --reuse-values", 3):
         release.helm("upgrade", "lockstep", CHART, "--reuse-values")
-    assert not release.pod(0).spec["containers"][0]["image"].endswith(":0.6.0")
+    assert not release.pod(0).spec["containers"][0]["image"].endswith(":0.7.0")
     with release.step("replicaCount=4, with the same values", 4):
         release.apply(settings, replicaCount=4)
     assert release.root_password() == release.client.password
@@ -74,7 +74,7 @@ def released_chart(release: Release) -> pathlib.Path:
     folder.mkdir()
     run("git", "-c", f"safe.directory={ROOT}", "-C", ROOT, "archive", "-o", folder / "dist.tar", RELEASED, "dist")
     run("tar", "-xf", folder / "dist.tar", "-C", folder)
-    release.kubelet.add_image("lockstep:0.6.0", ORACLES / RELEASED / "lockstepd", ORACLES / RELEASED / "lockstepctl")
+    release.kubelet.add_image("lockstep:0.7.0", ORACLES / RELEASED / "lockstepd", ORACLES / RELEASED / "lockstepctl")
     return folder / "dist/helm/lockstep"
 
 

@@ -126,11 +126,14 @@ fn lockstepctl(words: &[&str]) -> String {
 
 #[test]
 fn a_released_member_that_was_killed_gives_the_same_answers() {
-    for release in RELEASES {
-        let data = unpack(release, &["one", "one.answers"]);
-        let expected = std::fs::read_to_string(data.path().join("one.answers")).expect("its answers");
+    // Earlier releases skipped no revisions.
+    let skipped = RELEASES[6..].iter().map(|release| (release, "skipped"));
+    for (release, name) in RELEASES.iter().map(|release| (release, "one")).chain(skipped) {
+        let answers_file = format!("{name}.answers");
+        let data = unpack(release, &[name, &answers_file]);
+        let expected = std::fs::read_to_string(data.path().join(answers_file)).expect("its answers");
         let mut cluster = Cluster::prepare(Kind::Lockstepd, 1, &[]).expect("lockstepd is built");
-        cluster.members[0].switch_to(Kind::Lockstepd, &data.path().join("one"));
+        cluster.members[0].switch_to(Kind::Lockstepd, &data.path().join(name));
         // The member is started twice, because the second start reads what the first one has written.
         for _ in 0..2 {
             cluster.members[0].restart();

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use super::skip::{not_in_first_tier, skip};
 
 /// The commits of the releases, oldest first.
-pub const RELEASES: &[&str] = &["a536095", "6714f38", "00751aa", "a6aaed5c", "180c050d", "2a616041"];
+pub const RELEASES: &[&str] = &["a536095", "6714f38", "00751aa", "a6aaed5c", "180c050d", "2a616041", "89119daf"];
 
 const ANOTHER_PROGRAM: &str = "it needs another program";
 

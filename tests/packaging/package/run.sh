@@ -5,7 +5,7 @@
 #
 # Needs root, debootstrap and systemd-nspawn. --root is a Debian that was made before, to save the time of debootstrap:
 # a copy of it is used. --released is the package `lockstep` of a release, from which an upgrade is tried, also of a
-# `lockstep-etcd` beside it; by default 0.6.0, if .ci/oracles has built it. The container has no network, and nothing
+# `lockstep-etcd` beside it; by default 0.7.0, if .ci/oracles has built it. The container has no network, and nothing
 # remains of it.
 set -eu
 
@@ -35,7 +35,7 @@ for version in 1.0 1.1; do
     "$here/../../../dist/debian/build" --programs "$programs" --out "$folder/packages" --version $version \
         --compression none
 done
-release=2a616041 oracles=${LOCKSTEP_ORACLES:-$HOME/.cache/lockstep-oracles}
+release=89119daf oracles=${LOCKSTEP_ORACLES:-$HOME/.cache/lockstep-oracles}
 if [ -z "$released" ] && [ -d "$oracles/$release" ]; then
     git -C "$here/../../.." archive --prefix=release/ $release | tar -x -C "$folder"
     "$folder/release/dist/debian/build" --programs "$oracles/$release" --out "$folder/release" --compression none
