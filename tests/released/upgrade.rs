@@ -77,7 +77,7 @@ fn a_cluster_is_upgraded_member_by_member_and_goes_back_under_load() {
     assert!(longest < Duration::from_secs(12), "no write for {longest:?}");
 }
 
-/// Answers at this peer URL as the releases before 0.6.0 do, until the test's process ends.
+/// Answers at this peer URL as the releases before 0.7.0 do, until the test's process ends.
 fn serve_as_older_release(url: &str, cluster_id: u64) {
     let listener = TcpListener::bind(url.trim_start_matches("http://")).expect("the member's port");
     std::thread::spawn(move || {
@@ -87,14 +87,17 @@ fn serve_as_older_release(url: &str, cluster_id: u64) {
             let is_known = head.first().is_some_and(|line| line.contains("/members") || line.contains("/raft/stream/"));
             let (status, body) = if is_known { ("200 OK", "[]") } else { ("404 Not Found", "404 page not found\n") };
             let headers = format!("X-Etcd-Cluster-ID: {cluster_id:x}\r\nContent-Length: {}", body.len());
-            let _ = write!(stream, "HTTP/1.1 {status}\r\n{headers}\r\nConnection: close\r\n\r\n{body}");
+            let _ = write!(
+                stream,
+                "HTTP/1.1 {status}\r\nX-Lockstep-Keep: 1\r\n{headers}\r\nConnection: close\r\n\r\n{body}"
+            );
         }
     });
 }
 
 #[test]
 fn an_older_release_is_refused_but_an_etcd_is_not() {
-    const REFUSAL: &str = "runs a release of Lockstep before 0.6.0";
+    const REFUSAL: &str = "runs a release of Lockstep before 0.7.0";
     let Some(etcd) = oracle::Etcd::V37.program("etcd") else { return };
     let mut cluster = Cluster::prepare(Kind::Lockstepd, 2, &[]).expect("lockstepd is built");
     cluster.members[1].run_as(&etcd);

@@ -2,7 +2,7 @@
 //!
 //! GET says how far this member's log is. POST with `?cluster=ID&member=ID&bump=N` restarts the member as a cluster of
 //! its own, and with `?cluster=ID&member=ID&leave` ends it; `member` is optional. Both are refused while the member has
-//! a leader. Only release 0.6.0 uses `N`, as the amount for its revision.
+//! a leader. `N` has no effect: the new cluster skips revisions by itself.
 //! GET with `?verify` first has the log verified, and waits briefly for the result.
 //!
 //! With users, a client that has not logged in learns only the two IDs, and that there is a leader. Without a leader

@@ -31,8 +31,8 @@ pub(crate) async fn run(node: Arc<Node>, interval: Duration, has_etcd_checks: bo
             }
             Finding::Confirmed { differing } => error!(
                 members = shown(differing),
-                "these members have other data than the majority. An etcd or a release before 0.7.0 does not stop by \
-                 itself: stop it, and replace it"
+                "these members have other data than the majority. An etcd does not stop by itself: stop it, and \
+                 replace it"
             ),
             Finding::Outvoted { .. } if node.is_replica() => give_up(REPLICA_DIFFERS.to_owned()),
             Finding::Outvoted { by } => give_up(format!(

@@ -297,6 +297,7 @@ fn serve_stream(shared: Arc<Shared>, request: &Request<Incoming>, path: &str, re
         Err(answer) => *answer,
     };
     answer.headers_mut().insert(X_SERVER_VERSION, shared.identity.server_version.clone());
+    answer.headers_mut().insert(super::older::X_RELEASE, HeaderValue::from_static(lockstep_core::VERSION));
     with_cluster_id(&shared, answer)
 }
 

@@ -117,9 +117,8 @@ async fn dial(shared: &Shared, peer: &Remote, kind: StreamKind) -> Result<(Link,
         Ok((link, response))
     });
     let (link, response) = opened.await.inspect_err(|_| peer.urls.unreachable(&url))?;
-    // That header spares the supported releases two requests.
-    let is_older =
-        !response.headers().contains_key(kept::X_KEEP) && older::answers_at(&shared.dialer, &url, OLDER_LIMIT).await;
+    let is_older = !response.headers().contains_key(older::X_RELEASE)
+        && older::answers_at(&shared.dialer, &url, OLDER_LIMIT).await;
     peer.is_older.store(is_older, Ordering::Relaxed);
     if is_older {
         peer.close_streams();

@@ -331,7 +331,6 @@ impl Repairs<'_> {
             token: (!config.joins).then(|| config.initial_cluster_token.clone()),
             nonce: random_seed(),
             is_replica: config.replica,
-            knows_blockers: true,
             is_wanted: self.files.is_new_incarnation(&config.rejoin_incarnation),
             ..Applicant::default()
         };

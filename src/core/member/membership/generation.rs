@@ -49,7 +49,7 @@ pub(crate) enum Rules {
 impl Generation {
     pub const NEWEST: Generation = Generation::Skips;
     /// The newest that the previous release knows. No older release is accepted as a peer.
-    pub const PREVIOUS: Generation = Generation::ClaimedKeys;
+    pub const PREVIOUS: Generation = Generation::Skips;
 
     /// Whether every member, learners included, has announced this generation. Check this before each proposal that
     /// needs the generation. The answer is no while a newly added member has not started yet.

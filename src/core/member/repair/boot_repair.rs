@@ -13,7 +13,6 @@ use super::store::{Fetcher, Question};
 use super::{DOCTOR, Flags, Obstacle, Part};
 use crate::member::boot;
 use crate::member::membership::guard::Local;
-use crate::member::membership::history::History;
 use crate::ports::clock::Instant;
 use crate::wal;
 
@@ -424,10 +423,6 @@ impl BootRepair {
             (Verdict::Redundant { store_bytes }, Goal::PutAside { .. }) => {
                 let lacks_space = files.are_in_the_way(store_bytes) && !mutation!(AsideFillsDisk);
                 Some(Action::End(Ok(if lacks_space { Outcome::Discard } else { Outcome::PutAside })))
-            }
-            // An earlier release gives this verdict without comparing histories.
-            (Verdict::PutAside, Goal::PutAside { .. }) if !self.search.applicant.may_yield_to(History::default()) => {
-                self.obey(Verdict::Wait("it cannot show that its cluster has the history of these files".to_owned()))
             }
             (Verdict::PutAside, Goal::PutAside { .. }) => {
                 let is_waste = files.are_blank() && files.are_in_the_way(0);

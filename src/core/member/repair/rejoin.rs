@@ -56,7 +56,7 @@ pub struct Applicant {
     pub cluster_id: u64,
     /// An operator has made this member a learner, and it stays one.
     pub stays_learner: bool,
-    /// `--replica`. A [`Search`] then sets `stays_learner`, which earlier releases obey too.
+    /// `--replica`. A [`Search`] then sets `stays_learner`, too.
     pub is_replica: bool,
     /// That of the files. `None` if only earlier releases have run on them.
     pub history: Option<History>,
@@ -67,8 +67,6 @@ pub struct Applicant {
     /// The disk space that a store could take beside the files. The host measures it for each request.
     pub free_bytes: Option<u64>,
     pub files_bytes: u64,
-    /// Always set: without it, release 0.6.0 gives no [`Verdict::Blocked`].
-    pub knows_blockers: bool,
 }
 
 /// What an applicant tells those who ask at its peer URLs.
@@ -512,8 +510,8 @@ fn has_same_urls(member: &Member, applicant: &Applicant) -> bool {
     own.iter().all(|url| listed.contains(url)) && listed.iter().all(|url| own.contains(url))
 }
 
-/// Whether a sponsor goes on although the applicant may have ended: it has just removed the applicant's member. Without
-/// a successor, release 0.6.0 takes a volume that is mounted late for that of a member which an operator has removed.
+/// Whether a sponsor goes on although the applicant may have ended: it has just removed the applicant's member, and the
+/// cluster must not stay smaller.
 pub fn owes_addition(last: Option<&Change>, applicant: &Applicant, membership: &Membership) -> bool {
     matches!(last, Some(Change::Vacate { .. })) && applicant.among(membership.members()).is_none()
 }

@@ -22,11 +22,9 @@ pub const MAGIC: [u8; 8] = *b"LSTPSND1";
 const MOST_FRAME_BYTES: u32 = 128 << 20;
 
 /// The receiver takes the fields in this order. No `known` row follows a row of `rows`, also not in a later frame.
+/// The tag 1 is reserved.
 #[derive(prost::Message)]
 struct Frame {
-    /// Always set: without it, release 0.6.0 takes no packed rows.
-    #[prost(bool, tag = "1")]
-    packs: bool,
     #[prost(message, repeated, tag = "2")]
     dictionaries: Vec<Dictionary>,
     #[prost(message, repeated, tag = "3")]

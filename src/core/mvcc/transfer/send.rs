@@ -26,8 +26,7 @@ pub fn send(view: &View, from: Revision, out: &mut dyn Write) -> io::Result<()> 
     let survivors = view.survivors_of_compaction().map_err(io::Error::other)?;
     out.write_all(&MAGIC)?;
     let values = view.base().reader.values();
-    let frame = Frame { packs: true, ..Frame::default() };
-    let mut frames = Frames { out, frame, bytes: 0, limit_bytes: FIRST_FRAME_BYTES };
+    let mut frames = Frames { out, frame: Frame::default(), bytes: 0, limit_bytes: FIRST_FRAME_BYTES };
     for (&number, dictionary) in values.dictionaries.iter() {
         frames.add(Dictionary { number, bytes: dictionary.bytes.clone().into() }, |frame| &mut frame.dictionaries)?;
     }
@@ -65,7 +64,7 @@ impl Frames<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         let encoded = self.frame.encode_to_vec();
-        self.frame = Frame { packs: true, ..Frame::default() };
+        self.frame = Frame::default();
         (self.bytes, self.limit_bytes) = (0, (2 * self.limit_bytes).min(FRAME_BYTES.get()));
         self.out.write_all([encoded.len() as u32, crc32fast::hash(&encoded)].map(u32::to_le_bytes).as_flattened())?;
         self.out.write_all(&encoded)
