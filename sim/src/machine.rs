@@ -241,7 +241,7 @@ impl Machine {
 
     /// The process has met a disk error. Work that it has begun may fail because of this error for a limited time.
     pub(crate) fn excuse(&mut self) {
-        self.excused_beats = (AFTERMATH_MS + 2 * self.member.longest_commit_wait_ms()) * 1_000 / BEAT_US;
+        self.excused_beats = (AFTERMATH_MS + 2 * self.member.commit_wait_ms()) * 1_000 / BEAT_US;
     }
 
     /// Whether a disk fault allows this member to fail.

@@ -6,37 +6,22 @@ use lockstep_core::member::apply::Input;
 use lockstep_core::member::boot;
 use lockstep_core::member::driver::{CommitTimer, Snapshots, Stages, ToApply};
 use lockstep_core::ports::clock::Instant;
-use lockstep_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, LeaseGrantRequest, PutRequest};
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use lockstep_proto::raftpb::Entry;
 use lockstep_sim::disk::MemDisk;
 use lockstep_sim::member::Setup;
 use prost::Message;
 
 const INTERVAL_MS: u64 = 100;
-const SMALL_WAIT_MS: u64 = 5_000;
 
 #[test]
-fn only_a_few_writes_of_keys_and_leases_wait_longer() {
-    let put = |bytes: usize| {
-        let put = Some(PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..Default::default() });
-        InternalRaftRequest { put, ..Default::default() }
-    };
-    let grant = InternalRaftRequest { lease_grant: Some(LeaseGrantRequest { id: 1, ttl: 9 }), ..Default::default() };
-    let keep = Some(PutRequest { key: "k".into(), ignore_value: true, ..Default::default() });
-    let keep = InternalRaftRequest { put: keep, ..Default::default() };
-    let compaction = Some(CompactionRequest { revision: 2, physical: false });
-    let compaction = InternalRaftRequest { compaction, ..Default::default() };
-    for (requests, wait_ms) in [
-        (vec![], None),
-        (vec![put(450), grant], Some(SMALL_WAIT_MS)),
-        (vec![put(600_000), put(600_000)], Some(INTERVAL_MS)),
-        (vec![put(600_000), keep], Some(INTERVAL_MS)),
-        (vec![put(450), compaction], Some(INTERVAL_MS)),
-    ] {
+fn a_batch_is_due_one_interval_after_its_first_change() {
+    let put = Some(PutRequest { key: "k".into(), value: "v".into(), ..Default::default() });
+    let put = InternalRaftRequest { put, ..Default::default() };
+    for (requests, wait_ms) in [(vec![], None), (vec![put], Some(INTERVAL_MS))] {
         let (disk, config) = (Arc::new(MemDisk::new()), Setup::default().boot_config(1));
         let booted = boot::boot(disk.clone(), disk.clone(), &config).unwrap();
         let mut apply = Stages::start(booted, Arc::new(Snapshots::new(disk, config.store))).apply;
-        apply.let_small_batches_wait(SMALL_WAIT_MS);
         let entry = |(index, request): (u64, &InternalRaftRequest)| Entry {
             index: Some(index),
             term: Some(1),
@@ -49,7 +34,7 @@ fn only_a_few_writes_of_keys_and_leases_wait_longer() {
         let mut timer = CommitTimer::new(INTERVAL_MS);
         timer.follow(&apply, || Instant(7));
         timer.follow(&apply, || unreachable!("a batch reads the clock once"));
-        let expiries = (0..2 * SMALL_WAIT_MS).filter(|ms| timer.expires(Instant(7 + ms)));
+        let expiries = (0..2 * INTERVAL_MS).filter(|ms| timer.expires(Instant(7 + ms)));
         assert_eq!(Vec::from_iter(expiries), Vec::from_iter(wait_ms));
         apply.step([ToApply::Input(Input::LogDurable(Some(0))), ToApply::CommitDue], &mut (), &mut Vec::new());
         assert_eq!(apply.awaits_log(), wait_ms.is_some());

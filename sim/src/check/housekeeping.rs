@@ -4,7 +4,7 @@
 //! * **A write meets the quota**, and so raises the alarm, if and only if the store is that large.
 //! * **`--quota-auto-heal`** compacts half of the history from 80 % of the quota on, again when a quarter of the rest
 //!   is gone, and all only under the alarm. It then disarms below 90 %, and leaves no alarm alone that it could heal.
-//! * **A healthy member commits its store** within `--backend-batch-interval` of a change, by default within 5 s.
+//! * **A healthy member commits its store** within `--backend-batch-interval` of a change, by default within 100 ms.
 //! * **A defragmentation fails** only on a faulty disk, and never because of an assertion. It waits for its turn.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -156,7 +156,7 @@ impl Housekeeping {
         let (knobs, member) = (&self.knobs, self.members.of(id));
         let is_healthy = self.health.of(id) == Condition::Healthy;
         member.uncommitted.retain(|(_, index)| is_healthy && *index > member.stored);
-        let wait_ms = if knobs.store_commit_ms == 0 { 5_000 } else { knobs.store_commit_ms };
+        let wait_ms = if knobs.store_commit_ms == 0 { 100 } else { knobs.store_commit_ms };
         let most_us = wait_ms * 1_000 + COMMIT_SLACK_US + COMMIT_HOPS * knobs.worst_hop_us();
         let Some((at_us, index)) = member.uncommitted.front().filter(|it| it.0 + most_us < now_us) else {
             return Ok(());

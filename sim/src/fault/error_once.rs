@@ -13,7 +13,7 @@
 //! For an fsync that fails and loses all unsynced data of its file, see [`super::fsync_error`].
 //!
 //! The error may stop the member: at once, or later, when the member needs the data that it could not read. It
-//! may even stop up to 5 s and two commits after the fault. In each case, it is started again. It must not acknowledge
+//! may even stop two commits of the store after the fault. In each case, it is started again. It must not acknowledge
 //! a write that failed, and must not treat data that it could not read as absent.
 //!
 //! ```text

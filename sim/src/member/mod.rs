@@ -426,10 +426,6 @@ impl SimMember {
         if let Some(bytes) = self.setup.backlog_bytes {
             booted.consensus.set_backlog_bytes(bytes);
         }
-        let (wait_ms, small_batch_wait_ms) = match self.limits.commit_ms {
-            0 => (driver::BATCH_WAIT_MS, driver::SMALL_BATCH_WAIT_MS),
-            wait_ms => (wait_ms, 0),
-        };
         let settings = driver::Settings {
             nonce: self.setup.nonce,
             leader_priority: self.setup.priority,
@@ -445,7 +441,6 @@ impl SimMember {
                 compact_revisions: COMPACT_REVISIONS.get(),
                 batch_operations: BATCH_OPERATIONS.get(),
             },
-            small_batch_wait_ms,
             lanes: self.setup.lanes,
             lane_backlog: LANE_BACKLOG,
             watch: self.setup.watch,
@@ -460,7 +455,7 @@ impl SimMember {
             consensus,
             log,
             apply,
-            commit_timer: driver::CommitTimer::new(wait_ms),
+            commit_timer: driver::CommitTimer::new(self.commit_wait_ms()),
             backend,
             snapshots,
             transfers: Default::default(),

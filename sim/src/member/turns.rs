@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep_core::member::apply::alarm::fits_quota;
 use lockstep_core::member::apply::command::Command;
-use lockstep_core::member::driver::{SMALL_BATCH_WAIT_MS, ToConsensus, admission};
+use lockstep_core::member::driver::{BATCH_WAIT_MS, ToConsensus, admission};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, Passed, Proposals, Ticket, cost, work};
 use lockstep_core::member::jobs::quota::{self, Recheck};
@@ -76,8 +76,8 @@ impl SimMember {
         self
     }
 
-    pub(crate) fn longest_commit_wait_ms(&self) -> u64 {
-        if self.limits.commit_ms == 0 { SMALL_BATCH_WAIT_MS } else { self.limits.commit_ms }
+    pub(crate) fn commit_wait_ms(&self) -> u64 {
+        if self.limits.commit_ms == 0 { BATCH_WAIT_MS } else { self.limits.commit_ms }
     }
 
     pub(crate) fn has_tenant(&self, name: &str) -> bool {

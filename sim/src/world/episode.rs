@@ -39,7 +39,7 @@ const COMMON_KNOBS: &[(&str, &[u64])] = &[
     ("fault_most_ms", &[4_000, 16_000, 60_000]),
     ("log_slack_entries", &[10, 1_000, 1_000]),
     ("log_catch_up_entries", &[0, 5_000]),
-    ("store_commit_ms", &[0]),
+    ("store_commit_ms", &[0, 5_000]),
 ];
 
 pub(crate) const SUBJECTS: &[Subject] = &[
@@ -227,7 +227,7 @@ pub(crate) const SUBJECTS: &[Subject] = &[
             ("auto_compaction_ms", &[0, 0, 0, 1_000, 3_000]),
             ("auto_compaction_revisions", &[0, 0, 20]),
             ("corrupt_check_ms", &[0, 1_500]),
-            ("store_commit_ms", &[0, 100]),
+            ("store_commit_ms", &[5_000, 100]),
         ],
     },
     Subject {

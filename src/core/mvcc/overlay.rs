@@ -186,10 +186,6 @@ impl Overlay {
         buckets.get(&bucket).is_some_and(|entries| entries.values().any(|chain| chain[0].0 <= seq))
     }
 
-    pub(super) fn changes_other_than(&self, this: Bucket) -> bool {
-        self.buckets.read().keys().any(|bucket| *bucket != this)
-    }
-
     /// For each bucket that this batch changes, the last change of each changed entry. The buckets are in the order
     /// of [`Bucket::EVERY`].
     pub(super) fn buckets(&self) -> Vec<(Bucket, Vec<BucketChange>)> {

@@ -334,11 +334,6 @@ impl Store {
         self.committing.is_some() || self.pending.ops > 0 || self.stamp.consistent_index > self.durable_index
     }
 
-    /// The size of the rows in the open batch.
-    pub(crate) fn pending_bytes(&self) -> u64 {
-        self.pending.added.bytes
-    }
-
     /// Whether the open batch has as many deletions of a compaction as one commit should write: `pages` scattered ones,
     /// or two for each new row, so that a compaction keeps up with any writes.
     pub(crate) fn has_enough_deletes(&self, pages: usize) -> bool {
@@ -346,11 +341,6 @@ impl Store {
         const PAGE_ROWS: usize = 16;
         let Pending { deletes, scattered, added, .. } = &self.pending;
         scattered + deletes.len() / PAGE_ROWS >= pages.max(1) && deletes.len() as u64 >= 2 * added.entries
-    }
-
-    /// Whether the open batch frees space, or changes more than keys and leases.
-    pub(crate) fn has_pending_upkeep(&self) -> bool {
-        !self.pending.deletes.is_empty() || self.pending.overlay.changes_other_than(Bucket::Lease)
     }
 
     pub(crate) fn is_committing(&self) -> bool {

@@ -30,7 +30,7 @@ use std::time::Duration;
 pub(crate) use flags::FlagSet;
 pub use flags::{Note, Stop};
 pub use gates::Gates;
-use lockstep_core::member::driver::{BATCH_WAIT_MS, SMALL_BATCH_WAIT_MS};
+use lockstep_core::member::driver::BATCH_WAIT_MS;
 use lockstep_core::member::fair::work::Limits as TxnLimits;
 use lockstep_core::mvcc::Size;
 use lockstep_core::wal::MAX_DATA_BYTES;
@@ -155,8 +155,6 @@ pub struct Config {
     pub feature_gates: Gates,
     /// How much the store does at a time, and the pauses in between.
     pub work: Work,
-    /// Zero if `--backend-batch-interval` is set, which holds for every batch.
-    pub(crate) small_batch_wait_ms: u64,
     /// `--bootstrap-defrag-threshold-megabytes`, in bytes. 0 means never.
     pub bootstrap_defrag_bytes: u64,
     pub memory_mlock: bool,
@@ -478,7 +476,6 @@ fn typed(flags: &FlagSet) -> Result<Config, String> {
             compaction_pause: or_default(flags.duration("compaction-sleep-interval"), Duration::from_millis(10)),
             compaction_revisions: number_or("compaction-batch-limit", 1_000),
         },
-        small_batch_wait_ms: if flags.duration("backend-batch-interval").is_zero() { SMALL_BATCH_WAIT_MS } else { 0 },
         bootstrap_defrag_bytes: flags.u64("bootstrap-defrag-threshold-megabytes").saturating_mul(1 << 20),
         memory_mlock: flags.bool("memory-mlock"),
         initial_election_tick_advance: flags.bool("initial-election-tick-advance"),

@@ -416,7 +416,6 @@ fn machine_settings(config: &Config, nonce: Nonce, lanes: usize) -> driver::Sett
             compact_revisions: config.work.compaction_revisions,
             batch_operations: config.work.batch_operations,
         },
-        small_batch_wait_ms: config.small_batch_wait_ms,
         lanes,
         lane_backlog: BACKLOG_CHANGES,
         watch: WatchOptions {

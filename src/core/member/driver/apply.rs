@@ -17,8 +17,6 @@ use crate::tunable::Tunable;
 /// Entries of this size are committed without waiting for the interval, which operators can make long. It is well below
 /// the backlog at which consensus holds entries back.
 const BATCH_BYTES: Tunable = Tunable::new(16 << 20, 4 << 10);
-/// A commit writes about 50 KB, however small its batch is. Below this size, that is a notable part.
-const SMALL_BATCH_BYTES: u64 = 1 << 20;
 /// What an entry costs in memory beside its data.
 const ENTRY_BYTES: usize = 128;
 
@@ -37,8 +35,6 @@ pub struct ApplyStage {
     hashing: Option<(Pass, bool)>,
     /// The size of the entries since the last commit began.
     batch_bytes: usize,
-    /// See [`ApplyStage::let_small_batches_wait`].
-    small_batch_wait_ms: u64,
     /// The backend has a batch, and has not reported its commit yet.
     is_committing: bool,
     is_stopping: bool,
@@ -78,7 +74,6 @@ impl ApplyStage {
             compacts: false,
             hashing: None,
             batch_bytes: 0,
-            small_batch_wait_ms: 0,
             is_committing: false,
             is_stopping: false,
             is_stopped: false,
@@ -101,18 +96,10 @@ impl ApplyStage {
         self.compacts && self.parked.is_none() && !self.is_stopping
     }
 
-    /// Lets a batch with few writes of keys and leases wait this long for its commit. The log has these writes.
-    pub fn let_small_batches_wait(&mut self, wait_ms: u64) {
-        self.small_batch_wait_ms = wait_ms;
-    }
-
-    /// How long after the first change of the open batch the caller must send [`ToApply::CommitDue`], if batches
-    /// usually wait for `interval_ms`. `None` if there is nothing to commit. The answer can change with each step.
+    /// How long after the first change of the open batch the caller must send [`ToApply::CommitDue`]: `interval_ms`, or
+    /// `None` if there is nothing to commit.
     pub fn commit_wait_ms(&self, interval_ms: u64) -> Option<u64> {
-        let store = self.applier.store();
-        let is_small = store.pending_bytes().max(self.batch_bytes as u64) < SMALL_BATCH_BYTES;
-        let may_wait = is_small && !store.has_pending_upkeep();
-        store.has_pending().then(|| if may_wait { interval_ms.max(self.small_batch_wait_ms) } else { interval_ms })
+        self.applier.store().has_pending().then_some(interval_ms)
     }
 
     /// Whether a sealed batch waits for the log. The caller must then not delay an [`Output::ApplyLater`].

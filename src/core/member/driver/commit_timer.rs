@@ -3,10 +3,9 @@
 use super::ApplyStage;
 use crate::ports::clock::Instant;
 
-/// The waits without `--backend-batch-interval`: of any batch, and of a [small](ApplyStage::let_small_batches_wait)
-/// one.
+/// The wait without `--backend-batch-interval`. It is etcd's, because operators restore from copies of the store alone,
+/// which lack what has not been committed.
 pub const BATCH_WAIT_MS: u64 = 100;
-pub const SMALL_BATCH_WAIT_MS: u64 = 5_000;
 
 #[derive(Debug)]
 pub struct CommitTimer {

@@ -27,7 +27,6 @@ pub struct Settings {
     /// A deletion of so many keys is left to a sweep.
     pub sweep_keys: usize,
     pub portions: Portions,
-    pub small_batch_wait_ms: u64,
     /// The number of threads that serve watch streams.
     pub lanes: usize,
     /// While more changes wait for a lane, it gets only the newest view.
@@ -63,9 +62,7 @@ impl Machines {
         let feed = Arc::new(Feed::with_backlog(settings.lanes, applier.view().rev(), settings.lane_backlog));
         // The jitter of progress notifications differs between members, boots and lanes.
         let lanes = (0..settings.lanes).map(|lane| subscriber(settings, &feed, lane, *member_id ^ *epoch)).collect();
-        let mut stages = Stages::start(booted, snapshots);
-        stages.apply.let_small_batches_wait(settings.small_batch_wait_ms);
-        Machines { stages, feed, lanes }
+        Machines { stages: Stages::start(booted, snapshots), feed, lanes }
     }
 }
 

@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 pub use self::apply::{ApplyStage, HashJob};
 pub use self::backend::{BackendStage, Done, NeverFull, Space, close_old_files, commit};
-pub use self::commit_timer::{BATCH_WAIT_MS, CommitTimer, SMALL_BATCH_WAIT_MS};
+pub use self::commit_timer::{BATCH_WAIT_MS, CommitTimer};
 pub use self::consensus::ConsensusStage;
 pub use self::log::LogStage;
 pub use self::machines::{Machines, Settings};
