@@ -26,8 +26,6 @@ pub enum Circumstance {
     RestoredTwice,
     /// Empty members have started a cluster.
     Bootstrapped,
-    /// A member of this history runs the previous release, which cannot skip revisions.
-    PreviousRelease,
     /// A clone has no original that answers.
     OriginalIsSilent,
     /// No history has a majority of voters that run on sound disks and are connected.
@@ -81,7 +79,6 @@ const TABLE: &[Limit] = &[
         &[&["another history removes a member", "a restored majority does not serve"]],
     ),
     limit("an empty cluster starts", Circumstance::Bootstrapped, &[&[LOST]]),
-    limit("the previous release skips no revisions", Circumstance::PreviousRelease, &[&["a revision is used twice"]]),
     limit("a clone cannot ask its original", Circumstance::OriginalIsSilent, &[&["a clone runs"]]),
     limit("a majority is lost", Circumstance::MajorityIsLost, &[&[LOST, "no member serves"]]),
     limit(

@@ -326,7 +326,7 @@ fn an_empty_member_bootstraps_only_beside_callers_that_its_flags_explain() {
         (1, 8, "4", false, false),
         (3, 7, "4", true, false),
         (3, 7, "2", true, false),
-        (3, 8, "4", false, false),
+        (3, 8, "4", true, true),
         (3, 7, "2", false, true),
         (3, 7, "4", false, true),
         (3, 8, "2", true, true),

@@ -27,7 +27,7 @@ readReplicas:
   service: {type: ClusterIP, annotations: {}}
   # For a recovery with a root password: a replica whose pod you delete becomes a cluster of its own. No pod restarts.
   forceNewCluster: false
-  forceNewClusterBumpAmount: 0 # adds this to the revision then, instead of a safe number
+  forceNewClusterBumpAmount: 0 # raises the revision by at least this then, and compacts older ones
 
 # A parent's default of bitnami/etcd, bitnamilegacy/etcd or milvusdb/etcd gives way to this repository, and so does
 # its tag, if that is latest or 3.x.

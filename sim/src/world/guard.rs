@@ -82,7 +82,7 @@ impl Simulation {
         let now_us = self.site.now_us;
         let (peering, member) = self.site.running_mut(at)?;
         peering.publications.take_if(|ids| ids.contains(&request))?;
-        peering.published_us = (!member.is_previous).then_some(now_us);
+        peering.published_us = Some(now_us);
         let history = member.membership()?.history();
         self.site.say(&format!("{at:x} has published itself in history {history}"));
         self.observe(at, Deed::Publishes);

@@ -251,7 +251,8 @@ impl Simulation {
             self.site.answered(to, local.member_id, &shown);
         }
         if is_second_cluster {
-            self.exclude(to, "it has bootstrapped a second cluster");
+            let exit = What::Exit("it has bootstrapped a second cluster".to_owned());
+            self.site.after(0, to, self.site.boot_of(to), exit);
         }
         let is_taken = (!is_refused && !is_gone && is_meant).then_some(());
         // A link may work in one direction only.

@@ -3,8 +3,8 @@
 //! Members, the cluster version and the position in the log belong to the old cluster. They are not kept, because
 //! the new cluster has its own.
 //!
-//! The new cluster skips the revisions that the old one can have used, unless the operator keeps
-//! the revision or bumps it. A bump adds a given number, and compacts all revisions below the result.
+//! The new cluster skips the revisions that the old one can have used, unless the operator keeps the revision. Before
+//! that, a bump adds a given number, and compacts all revisions below the result.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -178,7 +178,7 @@ pub fn boot_at(disk: Arc<dyn Disk>, wal_disk: Arc<dyn Disk>, config: &Config, un
     let (mut store, mut backend) = Store::open_lazily(disk, STORE_PATH, config.store)?;
     let (applied, history) = (store.durable_index(), history::at_boot(&mut store)?);
     if history.is_pending() {
-        skip::plan_restored(&mut store)?;
+        skip::plan(&mut store);
     }
     let is_restored = store.view().term() == 1 && skip::Plan::load(&store)?.is_some();
     let unused_term = skip::by_clock(unix_s.saturating_mul(1_000));
@@ -390,6 +390,9 @@ pub fn removes(entries: &[raftpb::Entry], member: u64) -> bool {
 /// Appends log entries that remove all other members and, if this member is a learner, promote it. Marks these
 /// entries as committed, although no majority has agreed. They begin a new history.
 ///
+/// A single member keeps its history, but skips revisions all the same, because its directory may be an old copy. Its
+/// entry removes the ID 0, which is nobody's.
+///
 /// All earlier entries of the log become committed too, even if this member did not know them to be committed. A
 /// quorum may have committed them, and clients may have received the answers.
 fn force(
@@ -424,10 +427,11 @@ fn force(
     }
     let forced = membership.forced_history(files.history().unwrap_or_default(), dice.roll(own, u32::MAX.into()));
     changes.extend(members.keys().map(|id| (T::ConfChangeRemoveNode, *id, Some(forced.for_entry().into()))));
-    if changes.is_empty() {
-        return Ok(());
+    let is_single = changes.is_empty();
+    if is_single {
+        changes.push((T::ConfChangeRemoveNode, 0, Some(History::default().for_entry().into())));
     }
-    sometimes!("cluster forced down to one member");
+    sometimes!(!is_single, "cluster forced down to one member");
     let last = if mutation!(ForcedLogCut) { log.hard_state.commit() } else { wal.last_index() };
     let (first, term) = (last + 1, log.hard_state.term());
     let entries: Vec<raftpb::Entry> = changes
@@ -446,7 +450,7 @@ fn force(
     }
     log.entries.extend(entries);
     // The member must refuse its former leader before it has applied these entries.
-    Ok(files.set_history(forced)?)
+    if is_single { Ok(()) } else { Ok(files.set_history(forced)?) }
 }
 
 fn change_entry(

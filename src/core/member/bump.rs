@@ -1,6 +1,6 @@
 //! `--force-new-cluster-bump-amount`: raises the revision of a member that is the only one of its cluster.
 //!
-//! The operator's amount takes the place of the [skip](super::skip), and all older revisions are compacted.
+//! The operator's amount is added, and all older revisions are compacted. The [skip](super::skip) follows.
 //!
 //! The term rises at least to the new revision, also after a restore with `--bump-revision`: Patroni refuses a member
 //! whose term is lower than one that it has seen under the same cluster ID.
@@ -12,8 +12,8 @@ use lockstep_proto::raftpb::HardState;
 
 use super::apply::{Effect, Input};
 use super::boot::{Booted, Error, restored_at};
+use crate::mvcc::View;
 use crate::mvcc::read::Read;
-use crate::mvcc::{Bucket, View};
 use crate::wal::SnapshotMark;
 
 /// Leaves room for a thousand more bumps of this size.
@@ -44,7 +44,6 @@ pub fn raise_revision(booted: Booted, amount: i64) -> Result<i64, Error> {
     wal.sync()?;
     let mut store = applier.into_store();
     store.raise_revision(revision)?;
-    store.bucket_delete(Bucket::Cluster, crate::interop::restore::PLAN_KEY);
     if let Some(batch) = store.seal() {
         backend.commit(&batch)?;
     }

@@ -19,7 +19,8 @@ pub struct Remains {
     pub cluster_id: u64,
     pub last_term: u64,
     pub last_index: u64,
-    /// That of the store's last commit. The log may lead further.
+    /// The index and the revision of the store's last commit. The log may lead further.
+    pub applied: u64,
     pub revision: i64,
     pub membership: Membership,
     pub shows_auth_off: bool,
@@ -50,6 +51,7 @@ impl Remains {
         let terms = [term.map(u64::from_be_bytes), log.term(log.reach(applied))];
         remains.last_term = terms.into_iter().flatten().fold(remains.last_term, u64::max);
         remains.last_index = remains.last_index.max(applied);
+        remains.applied = applied;
         remains.membership = Membership::load(&Tables(commit)).unwrap_or_default();
         let users = commit.table(Bucket::AuthUsers);
         remains.shows_auth_off = applied > 0 && users.holes.is_empty() && users.entries.is_empty();

@@ -5,7 +5,8 @@
 //!    proposes a skip to a revision from its clock. So members that were restored at different times agree.
 //! 3. The first such entry takes effect, and ends the plan. The entry does not depend on the plan.
 //!
-//! An etcd or an earlier release cannot apply that entry, so its publication ends the plan.
+//! An etcd cannot apply that entry, so its publication ends the plan. A bump is only a lower bound, because no
+//! fixed amount passes a former history that has skipped itself.
 
 use lockstep_proto::etcdserverpb::{Announcement, InternalRaftRequest, RevisionSkip};
 
@@ -13,7 +14,7 @@ use super::membership::Membership;
 use super::membership::generation::Generation;
 use crate::interop::restore::PLAN_KEY;
 pub use crate::interop::restore::Plan;
-use crate::mvcc::read::{Error, Read, Revision};
+use crate::mvcc::read::{Error, Read};
 use crate::mvcc::{Bucket, Store, View};
 
 /// The start of 2026, in Unix time.
@@ -26,6 +27,10 @@ const LIMIT: u64 = 100_000_000_000_000;
 const MARGIN: i64 = 10_000_000_000;
 /// How long a member waits for connected members to say which release they run.
 const PATIENCE_MS: u64 = 3_000;
+
+const ABOVE_32_BITS: &str = "Warning: once the cluster serves, its revision is above 2^31 for good. If a client keeps \
+                             revisions in 32 bits, restore the snapshot or the stopped member's data directory \
+                             instead, with `snapshot restore --keep-revision --bump-revision N --mark-compacted`.";
 
 /// What a member that has published itself does next.
 #[derive(Debug, PartialEq)]
@@ -47,6 +52,11 @@ pub fn is_planned(view: &View) -> bool {
 /// Each history that has skipped began at the number that the clock gave then, and has grown more slowly since.
 pub fn unused_revision(seen: i64, unix_ms: u64) -> i64 {
     Some(by_clock(unix_ms) as i64).filter(|now| now - 2 > seen).unwrap_or(seen.saturating_add(MARGIN))
+}
+
+/// The warning for the operator if a skip from the revision `from` ends at one that needs more than 31 bits.
+pub fn width_warning(from: i64, to: i64) -> Option<&'static str> {
+    (i32::try_from(from).is_ok() && i32::try_from(to).is_err()).then_some(ABOVE_32_BITS)
 }
 
 /// 0 for a clock that is obviously wrong. Terms follow this number, too: Patroni refuses a member whose term is lower
@@ -82,21 +92,10 @@ pub(super) fn apply(store: &mut Store, skip: &RevisionSkip) {
     }
 }
 
-/// At a boot on restored data on which no cluster has served. etcd's tools store no plan.
-pub(super) fn plan_restored(store: &mut Store) -> Result<(), Error> {
-    let view = store.view();
-    let has_newest_row = || view.rows(Revision { main: view.rev(), sub: 0 }, 1).is_ok_and(|rows| !rows.is_empty());
-    if Plan::load(store)?.is_none() {
-        let is_bumped = view.compact_rev() == view.rev() && !has_newest_row();
-        let plan = if is_bumped { Plan::Keep } else { Plan::Skip { after: view.rev(), seen: 0 } };
-        store.bucket_put(Bucket::Cluster, PLAN_KEY, &plan.to_row());
-    }
-    Ok(())
-}
-
-/// Applies the entry with which a force begins a history.
-pub(super) fn plan_forced(store: &mut Store) {
-    if !matches!(Plan::load(store), Ok(Some(Plan::Skip { .. }))) {
+/// Plans a skip from the store's revision, unless a restore has made a plan. This is for the entry of a force, and for
+/// the first boot on data that etcd's tools have restored.
+pub(super) fn plan(store: &mut Store) {
+    if !matches!(Plan::load(store), Ok(Some(_))) {
         store.bucket_put(Bucket::Cluster, PLAN_KEY, &Plan::Skip { after: store.revision(), seen: 0 }.to_row());
     }
 }
@@ -105,10 +104,11 @@ pub(super) fn plan_forced(store: &mut Store) {
 pub(super) fn settle(store: &mut Store, membership: &Membership, announcement: Option<&Announcement>) {
     let Ok(Some(plan)) = Plan::load(store) else { return };
     let is_able = announcement.is_some_and(|it| it.generation >= Generation::Skips as u64);
-    // An earlier release has served on the restored data, and has left the plan alone. A forced member is alone, and
-    // its plan is newer than its last publication.
-    let is_stale =
-        membership.history().recovery == 0 && Generation::Skips.unknown_to_running(membership).next().is_some();
+    // An etcd has served on the restored data, and has left the plan alone. But a forced member is alone, and its plan
+    // is newer than its last publication. The force of a single member leaves no sign in the history.
+    let is_unused = matches!(plan, Plan::Skip { after, .. } if after.max(store.compact_revision()) == store.revision());
+    let is_forced = membership.history().recovery > 0 || membership.members().count() == 1 && is_unused;
+    let is_stale = !is_forced && Generation::Skips.unknown_to_running(membership).next().is_some();
     if plan == Plan::Keep || !is_able || is_stale {
         store.bucket_delete(Bucket::Cluster, PLAN_KEY);
     }

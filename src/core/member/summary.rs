@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-/// Its text has three lines: IDs, revision, and what to do with old members.
+/// Its text has a line each for the IDs, the revision, its warning, and what to do with old members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     pub cluster_id: u64,
@@ -11,6 +11,8 @@ pub struct Summary {
     pub members: Vec<(u64, String)>,
     pub revision: i64,
     pub raised: Raised,
+    /// The [warning](super::skip::width_warning) about the revision.
+    pub warning: Option<&'static str>,
     /// Whether an old member is told to stop when it reaches the new cluster.
     pub stops_old_members: bool,
 }
@@ -20,7 +22,7 @@ pub struct Summary {
 pub enum Raised {
     #[default]
     No,
-    /// By the operator's amount, which compacts all older revisions.
+    /// By the operator's amount alone, which compacts all older revisions.
     ByAmount,
     /// By a [skip](super::skip), which ends at the summary's revision or later.
     BySkip,
@@ -36,11 +38,12 @@ impl fmt::Display for Summary {
             }
             Raised::ByAmount => ", raised; all older ones are compacted",
             Raised::BySkip => {
-                " or higher, above all that the former cluster can have used. If a member runs etcd or release 0.6.0, \
-                 nothing is skipped: restore with --bump-revision and --mark-compacted instead"
+                " or higher, above all that the former cluster can have used. If a member runs etcd, nothing is \
+                 skipped: restore with --bump-revision and --mark-compacted"
             }
         };
         writeln!(f, "New revision: {}{raised}.", self.revision)?;
+        self.warning.iter().try_for_each(|warning| writeln!(f, "{warning}"))?;
         let stop = if self.stops_old_members { "they stop when they reach this cluster" } else { "stop them" };
         let add = "`member add --learner`, a start, and `member promote`";
         write!(f, "Old members: {stop}. Move their data aside. Those not listed above return one at a time: {add}.")

@@ -49,7 +49,7 @@ const FLAGS: &[Flag] = &[
     flag("initial-advertise-peer-urls", Kind::Text, "", "this member's peer URLs (the damaged member's by default)"),
     flag("initial-cluster", Kind::Text, "", "the members of the new cluster (this member alone by default)"),
     snapshot::TOKEN,
-    flag("bump-revision", Kind::Count, "0", "raise the revision by this number, instead of a safe one"),
+    flag("bump-revision", Kind::Count, "0", "raise the revision by at least this number"),
     flag("allow-auth-off", Kind::Bool, "false", "accept a result without authentication, although it may have been on"),
 ];
 

@@ -1,7 +1,5 @@
 //! The alarms in a restored store. Members of the former cluster have raised them, and they make writes fail.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use lockstep_core::interop::restore::NewCluster;
 use lockstep_core::interop::store::{self, Keep, Loaded};
@@ -12,24 +10,29 @@ use prost::Message;
 /// Keeps what a new cluster keeps, and notes the alarms among it.
 pub(super) struct Noting {
     pub cluster: NewCluster,
-    alarms: BTreeSet<String>,
+    alarms: Vec<AlarmMember>,
 }
 
 impl Noting {
     pub(super) fn new(cluster: NewCluster) -> Noting {
-        Noting { cluster, alarms: BTreeSet::new() }
+        Noting { cluster, alarms: Vec::new() }
     }
 
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         let advice = "The new cluster disarms it; with etcd among its members, run `alarm disarm`.";
-        self.alarms.iter().map(move |alarm| format!("Warning: {alarm} is restored, too. {advice}"))
+        self.alarms.iter().map(move |alarm| format!("Warning: {} is restored, too. {advice}", describe(alarm)))
+    }
+
+    /// Whether an alarm calls this member corrupt. One for the member 0 says that nobody knows whose data is right.
+    pub(super) fn is_corrupt(&self, member_id: u64) -> bool {
+        self.alarms.iter().any(|it| it.alarm() == AlarmType::Corrupt && [member_id, 0].contains(&it.member_id))
     }
 }
 
 impl Keep for Noting {
     fn entry(&mut self, bucket: Bucket, key: &[u8], value: Bytes) -> Result<Option<Bytes>, String> {
         if bucket == Bucket::Alarm {
-            self.alarms.insert(describe(key));
+            self.alarms.push(AlarmMember::decode(key).unwrap_or_default());
         }
         self.cluster.entry(bucket, key, value)
     }
@@ -39,24 +42,17 @@ impl Keep for Noting {
     }
 }
 
-/// An alarm for the member 0 says that no majority shows whose data is right.
-pub(super) fn is_corrupt(store: &Store, member_id: u64) -> bool {
-    let alarms = [member_id, 0].map(|member_id| AlarmMember { member_id, alarm: AlarmType::Corrupt.into() });
-    let all = store.bucket_scan(Bucket::Alarm).unwrap_or_default();
-    all.iter().any(|(key, _)| AlarmMember::decode(&key[..]).is_ok_and(|raised| alarms.contains(&raised)))
-}
-
 /// Removes all alarms, and returns a note about each.
 pub(super) fn disarm(store: &mut Store) -> Result<Vec<String>, store::Error> {
     let mut notes = Vec::new();
     for (key, _) in store.bucket_scan(Bucket::Alarm)? {
         store.bucket_delete(Bucket::Alarm, &key);
-        notes.push(format!("Warning: {} was raised at this moment. It is not restored.", describe(&key)));
+        let alarm = AlarmMember::decode(&key[..]).unwrap_or_default();
+        notes.push(format!("Warning: {} was raised at this moment. It is not restored.", describe(&alarm)));
     }
     Ok(notes)
 }
 
-fn describe(key: &[u8]) -> String {
-    let alarm = AlarmMember::decode(key).unwrap_or_default();
+fn describe(alarm: &AlarmMember) -> String {
     format!("the alarm {} of the former member {:x}", alarm.alarm().as_str_name(), alarm.member_id)
 }

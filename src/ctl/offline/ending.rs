@@ -5,7 +5,7 @@
 use lockstep_core::interop::restore::NewCluster;
 use lockstep_core::member::boot;
 use lockstep_core::member::membership::Member;
-use lockstep_core::member::skip::{Plan, unused_revision};
+use lockstep_core::member::skip::{Plan, unused_revision, width_warning};
 use lockstep_core::member::summary::{Raised, Summary};
 use lockstep_core::wal::{Metadata, SnapshotMark};
 use lockstep_host::net::initial_cluster::{Bootstrap, bootstrap_of};
@@ -56,6 +56,7 @@ impl Ending {
             Plan::Keep if revision > restored => (revision, Raised::ByAmount),
             Plan::Keep => (revision.max(1), Raised::No),
         };
-        Summary { cluster_id: self.owner.cluster_id, members, revision, raised, stops_old_members: false }
+        let warning = width_warning(restored, revision).filter(|_| raised == Raised::BySkip);
+        Summary { cluster_id: self.owner.cluster_id, members, revision, raised, warning, stops_old_members: false }
     }
 }

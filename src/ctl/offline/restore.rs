@@ -24,6 +24,7 @@ use lockstep_core::interop::snapshot;
 use lockstep_core::interop::store::{self, Everything};
 use lockstep_core::member::boot;
 use lockstep_core::member::membership::Member;
+use lockstep_core::member::repair::files::Files;
 use lockstep_core::member::skip::Plan;
 use lockstep_core::member::summary::Summary;
 use lockstep_core::mvcc::{self, Store};
@@ -32,7 +33,7 @@ use lockstep_core::wal::{self, Wal};
 use lockstep_host::datadir::damage::Damage;
 use lockstep_proto::raftpb::Entry;
 
-use super::alarms::{self, Noting};
+use super::alarms::Noting;
 use super::directory::{self, MEMBER, STORE, Unfinished, real_disk};
 use super::ending::Ending;
 use super::etcd_dir::{self, EtcdDir};
@@ -72,7 +73,7 @@ impl Request {
 
     /// See [`Plan::Skip`].
     pub(super) fn plan(&self, after: i64, seen: i64) -> Plan {
-        if self.keep_revision || self.bump_revision > 0 { Plan::Keep } else { Plan::Skip { after, seen } }
+        if self.keep_revision { Plan::Keep } else { Plan::Skip { after, seen } }
     }
 
     /// The directory of the new log.
@@ -151,16 +152,17 @@ impl Source {
             true => Source::of_directory(path, wal_dir, false, say)?,
             false => Source::of_file(request, skipped, say)?,
         };
-        if let Source::Store(looked, _) = &source
-            && !skipped.member_check
-            && let Some(doubt) = why_unsound(looked)
-        {
-            return Err(Error::Refused(format!(
-                "{doubt}. Use another member's data or a backup, or `salvage`, which reports what is doubtful. \
-                 `snapshot restore --skip-member-check` takes it as it is"
-            )));
+        if source.files().is_some_and(|files| files.divergence().is_some()) && !skipped.member_check {
+            return Err(unsound(
+                "this member stopped because its data differs from the voters', so it may mix two histories",
+            ));
         }
         Ok(source)
+    }
+
+    /// The markers of the member whose store this is. `None` for a copy of the store alone.
+    fn files(&self) -> Option<&Files> {
+        if let Source::Store(looked, _) = self { looked.files.as_ref() } else { None }
     }
 
     fn of_directory(
@@ -210,7 +212,13 @@ impl Source {
                 "--source-wal-dir needs a data directory, or its {} without --skip-log",
                 boot::STORE_PATH
             ))),
-            None if is_own => Ok(Source::Store(Box::new(open_file(path)?), Vec::new())),
+            None if is_own => {
+                say(Event::Note(
+                    "A store without its log lacks the last 100 ms of writes (--backend-batch-interval), unless its \
+                     member had stopped in order. Restore the data directory, if you have it.",
+                ));
+                Ok(Source::Store(Box::new(open_file(path)?), Vec::new()))
+            }
             None => Ok(Source::Snapshot(snapshot)),
         }
     }
@@ -234,15 +242,17 @@ fn has_log(dir: &Path) -> bool {
     fs::read_dir(dir).into_iter().flatten().flatten().any(is_log)
 }
 
-/// What the files of a member say against its data.
-fn why_unsound(looked: &Looked) -> Option<&'static str> {
-    let files = looked.files.as_ref()?;
-    if files.divergence().is_some() {
-        return Some("this member stopped because its data differs from the voters', so it may mix two histories");
-    }
+/// The ID of the member whose files these are, or 0.
+fn owner_of(files: &Files) -> u64 {
     let owner = Wal::owner(&*files.wal_disk, &files.wal_dir).ok().map(|owner| owner.member_id);
-    let id = owner.or_else(|| Some(files.peers()?.member_id)).unwrap_or(0);
-    alarms::is_corrupt(&looked.store, id).then_some("this member has a CORRUPT alarm")
+    owner.or_else(|| Some(files.peers()?.member_id)).unwrap_or(0)
+}
+
+fn unsound(doubt: &str) -> Error {
+    Error::Refused(format!(
+        "{doubt}. Use another member's data or a backup, or `salvage`, which reports what is doubtful. \
+         `snapshot restore --skip-member-check` takes it as it is"
+    ))
 }
 
 /// Restores a snapshot into a new data directory. If this fails, everything that was created is removed.
@@ -262,7 +272,7 @@ pub(crate) fn summarized(
     say(Event::Started);
     let source = Source::open(request, skipped, say)?;
     let unfinished = Unfinished::begin(data_dir, wal_dir)?;
-    let summary = build(&unfinished, request, source, &ending, say)?;
+    let summary = build(&unfinished, request, source, skipped, &ending, say)?;
     unfinished.finish()?;
     say(Event::Finished);
     Ok(summary)
@@ -272,6 +282,7 @@ fn build(
     unfinished: &Unfinished<'_>,
     request: &Request,
     source: Source,
+    skipped: Skipped,
     ending: &Ending,
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<Summary, Error> {
@@ -279,6 +290,7 @@ fn build(
     let mut keep = Noting::new(ending.keep(request.bump_revision, plan));
     let make_log = || ending.write_log(unfinished).map_err(Error::from);
     let disk = unfinished.disk()?;
+    let checked_member = source.files().filter(|_| !skipped.member_check).map(owner_of);
     let loaded = match source {
         Source::Snapshot(snapshot) => load(&snapshot, request.skip_hash_check, &disk, &mut keep, make_log, say)?,
         Source::Store(looked, entries) => {
@@ -302,6 +314,10 @@ fn build(
             finish(&disk, replay, &mut keep)?
         }
     };
+    // Only now is the log applied, which may raise or disarm the alarm.
+    if checked_member.is_some_and(|id| keep.is_corrupt(id)) {
+        return Err(unsound("this member has a CORRUPT alarm"));
+    }
     // Alarms stay, as in etcd: another member of the new cluster may be restored by `etcdutl`. The
     // cluster disarms them by a proposal.
     keep.warnings().for_each(|warning| say(Event::Note(&warning)));

@@ -101,11 +101,15 @@ impl GuardDriver {
         self.border.lock().is_awaited()
     }
 
+    /// Stops a member that is a second cluster. That leaves no marker: the new cluster may be the wanted one, and the
+    /// next call is evidence again.
     pub(crate) fn stranger_called(&self, peer: u64, theirs: &Claim) {
         if self.claim(peer).is_second_cluster(&self.node.membership(), theirs) {
-            self.exclude(format!(
+            (self.fatal)(format!(
                 "this member has bootstrapped a second cluster on an empty data directory: member {peer:x} of its \
-                 former cluster still runs, and calls it"
+                 former cluster still runs, and calls it. To return to that cluster, move the directory aside, and add \
+                 this member again. To keep the new one, take this address out of the former cluster with \
+                 `lockstepctl member remove`, or stop the caller"
             ));
         }
     }

@@ -50,8 +50,8 @@ fn order() -> String {
 /// Call this when the member of a forced cluster has applied its log.
 pub(super) fn log_summary(config: &Config, node: &Node) {
     let raised = match config.bump_amount {
-        0 if node.newest(Clearance::MEMBER).skipped().is_empty() => Raised::No,
-        0 => Raised::BySkip,
+        _ if !node.newest(Clearance::MEMBER).skipped().is_empty() => Raised::BySkip,
+        0 => Raised::No,
         _ => Raised::ByAmount,
     };
     let summary = Summary {
@@ -59,6 +59,8 @@ pub(super) fn log_summary(config: &Config, node: &Node) {
         members: vec![(node.member_id, config.name.clone())],
         revision: node.revision(),
         raised,
+        // The skip has logged it.
+        warning: None,
         stops_old_members: true,
     };
     summary.to_string().lines().for_each(|line| tracing::warn!("{line}"));

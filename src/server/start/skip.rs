@@ -44,13 +44,14 @@ pub(super) async fn publish(Running { node, transport, .. }: &Running, publicati
     let (Ok(Some(Plan::Skip { after, .. })), view) = (plan, node.newest(Clearance::MEMBER)) else { return };
     match view.skipped().pop().filter(|skipped| skipped.end > after) {
         Some(skipped) => {
-            info!(from = after, to = skipped.end, "skipped the revisions that a former cluster can have used")
+            info!(from = after, to = skipped.end, "skipped the revisions that a former cluster can have used");
+            skip::width_warning(after, skipped.end).inspect(|warning| warn!("{warning}"));
         }
         // A member that starts late cannot tell.
         None if view.compact_rev() > after => {}
         None => warn!(
-            "this cluster skips no revisions, because a member runs etcd or an earlier release: restart the clients \
-             that have used the former cluster"
+            "this cluster skips no revisions, because a member runs etcd: restart the clients that have used the \
+             former cluster"
         ),
     }
 }

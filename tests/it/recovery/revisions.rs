@@ -1,5 +1,5 @@
 //! No revision means two things: a restored or forced cluster skips those that the former one can have used. The twins
-//! are the procedures that begin no new history, and those in which the operator chooses the revision.
+//! are a plain restart, and the restores in which the operator chooses the revision.
 
 use std::fs;
 use std::process::Command;
@@ -78,11 +78,16 @@ fn check_skipped(client: &Client, hash: u32) -> i64 {
                 COMPACTED
             );
         }
-        let mut watch = client.watch(WatchCreateRequest { start_revision: skipped, ..watch_of("key") });
-        let canceled = std::iter::repeat_with(|| watch.next().expect("a response")).find(|it| !it.created);
-        assert!(canceled.is_some_and(|it| it.canceled && (SEEN + 1..=now).contains(&it.compact_revision)));
+        assert!((SEEN + 1..=now).contains(&compaction_after(client, skipped)));
     }
     now
+}
+
+/// The compact revision with which the watch of a client is cancelled that has seen this revision.
+fn compaction_after(client: &Client, seen: i64) -> i64 {
+    let mut watch = client.watch(WatchCreateRequest { start_revision: seen + 1, ..watch_of("key") });
+    let canceled = std::iter::repeat_with(|| watch.next().expect("a response")).find(|it| !it.created);
+    canceled.filter(|it| it.canceled).expect("a cancellation").compact_revision
 }
 
 #[test]
@@ -98,11 +103,14 @@ fn members_that_are_restored_at_different_times_skip_the_same_revisions() {
     assert_eq!([1, 2].map(|i| check_skipped(&cluster.client(i), hash)), [first; 2]);
 
     let client = cluster.client(2);
-    let mut watch = client.watch(WatchCreateRequest { start_revision: 2, ..watch_of("key") });
+    let [old, current] =
+        [2, SAVED + 1].map(|start_revision| client.watch(WatchCreateRequest { start_revision, ..watch_of("key") }));
     (SAVED..SEEN).for_each(|_| cluster.set(0, "key", "new"));
-    let events = std::iter::repeat_with(|| watch.next().expect("a response").events).flatten();
-    let revisions = Vec::from_iter(events.take(3).map(|event| event.kv.expect("a key").mod_revision));
-    assert_eq!(revisions, [2, SAVED, first + 1], "a watch from the common past passes");
+    for (mut watch, expected) in [(old, &[2, SAVED, first + 1][..]), (current, &[first + 1])] {
+        let events = std::iter::repeat_with(|| watch.next().expect("a response").events).flatten();
+        let revisions = Vec::from_iter(events.take(expected.len()).map(|event| event.kv.expect("a key").mod_revision));
+        assert_eq!(revisions, expected, "a watch from the common past passes");
+    }
     let stale = Compare {
         key: "key".into(),
         target: CompareTarget::Mod.into(),
@@ -126,7 +134,6 @@ fn each_restore_passes_the_earlier_ones_and_a_restart_changes_nothing() {
         cluster.members[0].terminate();
         std::thread::sleep(std::time::Duration::from_secs(1));
     }
-    cluster.members[0].add_flags(&["--force-new-cluster"]);
     cluster.start_all();
     let client = cluster.client(0);
     assert_eq!(check_skipped(&client, hash), seen);
@@ -135,33 +142,65 @@ fn each_restore_passes_the_earlier_ones_and_a_restart_changes_nothing() {
 }
 
 #[test]
-fn the_operator_can_keep_or_bump_the_revision() {
+fn a_bump_is_a_lower_bound_unless_the_revision_is_kept() {
+    const BUMP: &str = "--bump-revision 10 --mark-compacted";
     let (mut cluster, _) = former(1);
-    for (flags, expected) in [("--keep-revision", SAVED), ("--bump-revision 100 --mark-compacted", SAVED + 100)] {
-        restore(&cluster, 0, flags);
+    let mut seen = SEEN;
+    for _ in 0..2 {
+        let said = Ctl::within(cluster.dir()).run(&restore_line(&cluster, 0, BUMP)).stderr;
+        assert!(said.contains("32 bits"), "{said}");
         cluster.start_all();
-        assert_eq!(revision(&cluster.client(0)), expected, "{flags}");
+        let client = cluster.client(0);
+        assert_eq!(read_at(&client, SAVED), Err(COMPACTED.into()));
+        assert!([SAVED + 10, seen].iter().all(|seen| compaction_after(&client, *seen) > *seen));
+        seen = client.set("other", "");
         cluster.members[0].kill();
     }
-    let both = restore_line(&cluster, 0, "--keep-revision --bump-revision 100 --mark-compacted");
-    Ctl::within(cluster.dir()).fails(&both, "exclude each other");
+    // Some managers force each restored member.
+    cluster.members[0].add_flags(&["--force-new-cluster"]);
+    for (bump, expected) in [("", SAVED), (BUMP, SAVED + 10)] {
+        let said =
+            Ctl::within(cluster.dir()).run(&restore_line(&cluster, 0, &format!("--keep-revision {bump}"))).stderr;
+        assert!(!said.contains("32 bits"), "{said}");
+        cluster.start_all();
+        assert_eq!(revision(&cluster.client(0)), expected, "{bump}");
+        cluster.members[0].kill();
+    }
 }
 
 #[test]
-fn a_restore_by_etcdutl_skips_unless_it_has_bumped() {
+fn a_restore_by_etcdutl_skips() {
     let Some(etcdutl) = Etcd::V37.program("etcdutl") else { return };
     let (mut cluster, hash) = former(1);
     cluster.members[0].add_flags(&["--adopt-etcd-data"]);
+    let mut seen = SEEN;
     for flags in ["", "--bump-revision 100 --mark-compacted"] {
         let line = restore_line(&cluster, 0, flags);
         let output = Command::new(&etcdutl).current_dir(cluster.dir()).args(line.split_whitespace()).output();
         assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{output:?}");
         cluster.start_all();
-        match flags {
-            "" => _ = check_skipped(&cluster.client(0), hash),
-            _ => assert_eq!(revision(&cluster.client(0)), SAVED + 100),
-        }
+        let client = cluster.client(0);
+        assert!(compaction_after(&client, seen) > seen, "{flags}");
+        seen = if flags.is_empty() { check_skipped(&client, hash) } else { seen };
         cluster.members[0].kill();
+    }
+}
+
+#[test]
+fn a_single_member_that_is_forced_skips_whichever_program_has_left_its_directory() {
+    for kind in [Kind::Lockstepd, Kind::Etcd(Etcd::V37)] {
+        let Some(mut cluster) = Cluster::start_with(kind, 1, &[]) else { return };
+        ["old", "saved"].iter().for_each(|value| cluster.set(0, "key", value));
+        let hash = cluster.client(0).hash_kv(HashKvRequest { revision: SAVED }).expect("a hash").hash;
+        let member = &mut cluster.members[0];
+        member.terminate();
+        member.run_as(&Kind::Lockstepd.program().expect("a program"));
+        member.add_flags(&["--adopt-etcd-data", "--force-new-cluster"]);
+        member.restart();
+        member.wait_for_log("32 bits");
+        let first = check_skipped(&cluster.client(0), hash);
+        cluster.members[0].restart();
+        assert!(revision(&cluster.client(0)) > first);
     }
 }
 
@@ -182,16 +221,11 @@ fn a_forced_survivor_skips_what_it_has_missed() {
 }
 
 #[test]
-fn a_restored_cluster_with_the_previous_release_works_and_skips_nothing_later() {
+fn a_restored_cluster_with_the_previous_release_skips() {
     let Some(previous) = previous() else { return };
-    let (mut cluster, _) = former(2);
+    let (mut cluster, hash) = former(2);
     (0..2).for_each(|i| restore(&cluster, i, ""));
     cluster.members[1].run_as(&previous);
     cluster.start_all();
-    assert_eq!(cluster.client(0).set("other", ""), SAVED + 1);
-    cluster.members[1].terminate();
-    cluster.members[1].run_as(&Kind::Lockstepd.program().expect("a program"));
-    cluster.members[1].spawn();
-    cluster.members[1].wait_ready();
-    assert_eq!(cluster.client(1).set("other", ""), SAVED + 2);
+    assert_eq!(revision(&cluster.client(1)), check_skipped(&cluster.client(0), hash));
 }

@@ -447,7 +447,7 @@ fn a_bumped_revision_is_never_reused() {
     let peer = member.peer_url();
     let mut command = Command::new(lockstepctl());
     command.args(["snapshot", "restore", "--bump-revision", "1000000", "--mark-compacted"]).arg(&file);
-    command.arg("--initial-memory-map-size=4096");
+    command.args(["--keep-revision", "--initial-memory-map-size=4096"]);
     command.args(["--name", "m0", "--initial-cluster", &format!("m0={peer}"), "--initial-advertise-peer-urls", &peer]);
     let wal = member.data_dir.with_extension("wal");
     ok(command.arg("--data-dir").arg(&member.data_dir).arg("--wal-dir").arg(&wal));

@@ -1,7 +1,6 @@
 //! The part of the checker that judges each answer to a client.
 
 use bytes::Bytes;
-use lockstep_core::member::membership::Membership;
 use lockstep_core::member::watch::What;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{Error, Read, Revision};
@@ -12,9 +11,8 @@ use lockstep_proto::mvccpb::Event;
 use lockstep_proto::mvccpb::event::EventType;
 
 use super::ledger::{KEY_PREFIX, Ledger, Past, Truth, Writes};
-use crate::limits::{Circumstance, LOST};
+use crate::limits::LOST;
 use crate::random::{Purpose, Random};
-use crate::world::naming::home;
 
 pub(super) const TTL_MS: u64 = 4_000;
 /// It sorts before [`KEY_PREFIX`].
@@ -79,29 +77,21 @@ impl Ledger {
         Write { number: self.sent, after: self.acknowledged }
     }
 
-    /// `shown` and `revision` are what the member's store has now, and `members` is its list.
-    pub(super) fn acknowledges(
-        &mut self,
-        truth: &mut Truth,
-        write: Write,
-        (shown, revision): (&Writes, i64),
-        members: &Membership,
-    ) {
+    /// `shown` and `revision` are what the member's store has now.
+    pub(super) fn acknowledges(&mut self, truth: &mut Truth, write: Write, (shown, revision): (&Writes, i64)) {
         sometimes!("judged: fleet acknowledges a write");
         self.demand_writes(truth, write.after, shown, LOST);
         self.promised.insert(write.number);
-        let (before, previous) = (self.acknowledged, self.previous);
+        let before = self.acknowledged;
         (self.acknowledged, truth.is_rolled_back) = (before + 1, false);
         let lineage = self.lineage(&truth.past).expect("it has committed a request");
         lineage.acknowledged.insert(write.number, before);
         lineage.ids.insert(truth.member_id, true);
-        // A history that only rolled-back disks have served has no list yet.
-        let has_previous = lineage.members.1.iter().chain(members.members()).any(|member| home(member) == previous);
         let floor = lineage.floor;
         sometimes!(floor > 0, "judged: fleet's revision after a recovery");
         if revision <= floor {
             let story = format!("writes at {revision}, but clients saw {floor} before its history began");
-            self.object_in(has_previous.then_some(Circumstance::PreviousRelease), USED_TWICE, &story);
+            self.object(USED_TWICE, &story);
         }
         self.seen = self.seen.max(revision);
     }
@@ -156,7 +146,7 @@ impl Ledger {
     pub(super) fn ends_watch(&mut self, truth: &Truth, cursor: &mut Cursor, end: &What, view: &View) {
         match end {
             What::Compacted(_) if cursor.past != truth.past => sometimes!("judged: fleet's watch after a recovery"),
-            What::Compacted(_) if view.after_skipped(cursor.revision + 1) > cursor.revision + 1 => {}
+            What::Compacted(_) if view.after_skipped(cursor.revision) > cursor.revision => {}
             What::Lost(_) if view.known_damage() > 0 => {}
             _ => self.object("a watch ends without a cause", &format!("answers {end:?}")),
         }

@@ -63,10 +63,10 @@ impl Scene<'_> {
         match self.host(at).client.open.remove(&request)? {
             Request::Write(write) => {
                 let view = self.running(at)?.view();
-                let (shown, members) = (writes_in(&view), self.running(at)?.membership().clone());
+                let shown = writes_in(&view);
                 self.say(at, format_args!("acknowledges write {}, and has {}", write.number, shown.len()));
                 self.host(at).client.served[0] = Some(self.now);
-                self.judge(at, |ledger, truth| ledger.acknowledges(truth, write, (&shown, view.rev()), &members));
+                self.judge(at, |ledger, truth| ledger.acknowledges(truth, write, (&shown, view.rev())));
                 self.end_amnesia(at)
             }
             Request::Grant { lease, expires } if self.now <= expires => {

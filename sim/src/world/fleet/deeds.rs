@@ -320,7 +320,8 @@ impl Scene<'_> {
         self.judge(at, |ledger, truth| ledger.lists(truth, index, membership));
         let running = self.running(at).filter(|running| membership.member(running.local.member_id).is_some())?;
         let has_peer = membership.voters().any(|it| home(it) != at && !it.client_urls.is_empty());
-        self.host(at).volume.truth.has_spent_force = running.has_force_flag && has_peer;
+        let is_one_of_two = membership.voters().count() == 2 && membership.voters().any(|it| home(it) == at);
+        self.host(at).volume.truth.has_spent_force = running.has_force_flag && has_peer && !is_one_of_two;
         self.host(at).volume.truth.peers = membership.members().map(home).filter(|other| *other != at).collect();
         Some(())
     }

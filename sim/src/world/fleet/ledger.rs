@@ -75,6 +75,7 @@ pub(super) struct Truth {
     /// The other machines in its last list of members.
     pub peers: Vec<u64>,
     /// Its member has run with `--force-new-cluster` beside another voter, and has not been started without it since.
+    /// One of two voters loses no write by a force, so only the rule about majorities holds for it.
     pub has_spent_force: bool,
     /// The machines that its last force has removed.
     pub left: Vec<u64>,
@@ -156,8 +157,6 @@ pub(super) struct Ledger {
     pub sent: u64,
     /// The writes that any history has acknowledged.
     pub promised: Writes,
-    /// The machine that runs the previous release, or 0.
-    pub previous: u64,
     objections: Vec<Objection>,
 }
 
@@ -193,10 +192,6 @@ impl Lineage {
 }
 
 impl Ledger {
-    pub(super) fn new(previous: u64) -> Ledger {
-        Ledger { previous, ..Ledger::default() }
-    }
-
     /// Returns the first objection since the last call that no limit excuses.
     pub(super) fn verdict(&mut self, site: &mut Site) -> Result<(), Failure> {
         let mut objections = self.objections.drain(..);
@@ -275,15 +270,12 @@ impl Ledger {
         }
         let (beginning, index) = (self.beginning(&truth.past).clone(), self.lineages.len());
         let root = self.lineage(&truth.past).map_or(index, |former| former.root);
-        // The force of a sole member is a restart.
-        let (seen, is_alone) = (self.seen, truth.peers.is_empty());
-        let floor = self.lineage(&truth.past).filter(|_| is_alone).map_or(seen, |former| former.floor);
         let acknowledged = truth.writes.iter().map(|number| (*number, 0)).collect();
         self.lineages.push(Lineage {
             beginning,
             root,
             former: truth.past.clone(),
-            floor,
+            floor: self.seen,
             acknowledged,
             ..Lineage::default()
         });

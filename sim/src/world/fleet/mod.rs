@@ -75,7 +75,7 @@ pub(super) struct Scene<'a> {
 impl Fleet {
     pub(super) fn new(site: &Site) -> Fleet {
         let hosts = site.machines.iter().map(|(at, machine)| (*at, Host::new(machine.member.disk().clone()))).collect();
-        Fleet { hosts, ledger: Ledger::new(site.knobs.previous_member), operator: Operator::default() }
+        Fleet { hosts, ledger: Ledger::default(), operator: Operator::default() }
     }
 
     pub(super) fn at<'a>(&'a mut self, site: &'a mut Site) -> Scene<'a> {

@@ -65,9 +65,14 @@ impl Scene<'_> {
     pub(super) fn witness(&self, at: u64) -> Option<u64> {
         let is_steady = |at: u64| self.steady_ms(at) > 2 * self.site.knobs.heartbeat_ms;
         self.hosts.keys().copied().filter(|other| *other != at && self.has_data(*other)).find(|other| {
-            let lists = self.reach(at, *other).is_some_and(|it| it.membership().members().any(|own| home(own) == at));
-            let (is_named, calls) =
-                (self.site.machines[&at].flags.named.contains(other), lists && is_steady(at) && is_steady(*other));
+            let named = &self.site.machines[&at].flags.named;
+            let is_named = named.contains(other);
+            // Flags that name several members of another cluster may take over an address.
+            let is_own =
+                |cluster_id| is_named || named.len() == 1 || cluster_id == self.site.initial(at, named).0.cluster_id;
+            let caller = self.reach(at, *other).filter(|it| is_own(it.local.cluster_id));
+            let lists = caller.is_some_and(|it| it.membership().members().any(|own| home(own) == at));
+            let calls = lists && is_steady(at) && is_steady(*other);
             calls || is_named && self.site.repair_flags().auto_rejoin
         })
     }

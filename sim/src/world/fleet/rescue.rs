@@ -10,7 +10,6 @@ use lockstep_core::member::remains::Remains;
 use lockstep_core::member::repair::boot_repair::Waiting;
 use lockstep_core::member::repair::files::Files;
 use lockstep_core::member::salvage::{Accepted, Report};
-use lockstep_core::member::skip::unused_revision;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::disk::Disk;
 use lockstep_core::sometimes;
@@ -28,8 +27,8 @@ impl Simulation {
         let (chosen, best) = (survey.best(), number_in(&survey.best().url));
         survey.check_waiting(chosen.last())?;
         let seen = survey.survivors.iter().map(|one| one.revision).fold(0, i64::max);
-        // Some operators give `--force-new-cluster-bump-amount`.
-        let amount = if seen % 4 == 0 { unused_revision(seen, scene.site.unix_ms()) - chosen.revision } else { 0 };
+        // Some operators give `--force-new-cluster-bump-amount`, with a number that may be too small.
+        let amount = if seen % 4 == 0 { 2 + seen % 100 } else { 0 };
         let (former, mut answered) = (scene.hosts[&best].volume.truth.past.clone(), Writes::new());
         let members = scene.running(at).ok_or("it has not booted")?.membership().members();
         for other in members.filter(|member| !member.client_urls.is_empty()).map(home) {
@@ -171,10 +170,6 @@ impl Prober for Scene<'_> {
 
     fn is_same(&self, one: &str, other: &str) -> bool {
         one == other
-    }
-
-    fn reads(&self, url: &str) -> bool {
-        self.leader_of(number_in(url)).is_some()
     }
 
     fn is_linked(&self, urls: &[String], id: &str) -> bool {

@@ -27,21 +27,19 @@ pub struct Caller {
 impl Caller {
     /// The error says why the member must not start as one of these `initial` members.
     pub fn admits(&self, local: Local, initial: &[Member]) -> Result<(), String> {
-        let others = || initial.iter().filter(|member| member.id != local.member_id);
-        let is_named = others().flat_map(|member| &member.peer_urls).any(|url| self.peer_urls.contains(url));
-        let objects = match self.cluster_id == local.cluster_id {
-            // A cluster of several may have grown while this member was late for its first start.
-            true => self.knows_start || others().next().is_none(),
-            // A new cluster may take over the URLs of an old one. The member has asked those, and compared the tokens.
-            false => !is_named,
-        };
+        // A restore gives a cluster other IDs than the flags of its first member do, so any caller counts against
+        // those. A cluster of several may take over the URLs of an old one, or have grown before this member's first
+        // start.
+        let is_alone = initial.iter().all(|member| member.id == local.member_id);
+        let objects = is_alone || self.cluster_id == local.cluster_id && self.knows_start;
         if !objects || mutation!(EmptyIgnoresCaller) {
             return Ok(());
         }
         Err(format!(
             "the data directory is empty, but the member or replica at {} calls this one, so its cluster has already \
              been bootstrapped: check --data-dir, or add this member again, with --initial-cluster-state=existing. To \
-             begin anew instead, first stop all members and replicas of that cluster",
+             begin anew instead, first take this address out of that cluster with `lockstepctl member remove`, or stop \
+             the callers",
             self.peer_urls.join(",")
         ))
     }

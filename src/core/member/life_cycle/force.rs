@@ -2,7 +2,8 @@
 //!
 //! A force drops each write that this member lacks, and stops the peers that reach it. So it must be the only way on:
 //!
-//! * The flag is *spent* once the member has run with it in a cluster of several, until one start without it.
+//! * The flag is *spent* once the member has run with it in a cluster of several, until one start without it. But
+//!   one of two voters has every acknowledged write, so its spent flag is ignored only while the other one answers.
 //! * No force happens beside a majority, a leader or a longer log.
 //! * Of two *rivals*, which are survivors of one cluster that are both forced, only one serves. Each shows its [`Bid`]
 //!   before it asks, so at least one of them sees the other. Rivals that could not meet then do so later: a forced
@@ -12,20 +13,23 @@
 
 use std::collections::BTreeSet;
 
+use lockstep_proto::raftpb::EntryType;
 use serde::{Deserialize, Serialize};
 
-use super::evidence::{Cluster, Force};
+use super::evidence::{Cluster, Force, Marker};
 use super::peers::LogEnd;
 use crate::member::membership::guard::Local;
 use crate::member::membership::history::History;
 use crate::member::membership::{Member, Membership};
 use crate::member::remains::Remains;
 use crate::member::repair::boot_repair::Setup;
-use crate::member::repair::files::Peers;
+use crate::member::repair::files::{Files, Peers};
 use crate::wal::Wal;
 
 /// The pause between two looks of a running member for its rivals.
 pub const RIVAL_PAUSE_MS: u64 = 1_000;
+/// The log is searched for changes of the membership in chunks of this size.
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// What a member tells at its peer URLs from its survey until it runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +76,8 @@ pub(super) struct Survivor {
     advertised: (Vec<String>, Vec<String>),
     has_flag: bool,
     is_restored: bool,
+    /// The ID of the other voter, if the flag is spent and no write can have been acknowledged without this member.
+    partner: Option<u64>,
 }
 
 impl Bid {
@@ -119,9 +125,30 @@ pub fn spends_flag(member_id: u64, membership: &Membership) -> bool {
     others().count() > 1 || others().any(|member| membership.has_run(member.id))
 }
 
+/// The other voter, if this member is one of two in its store, and no later entry of its log changes that.
+fn partner_of(files: &Files, Remains { member_id, membership, applied, last_index, .. }: &Remains) -> Option<u64> {
+    let partner = match Vec::from_iter(membership.voters().map(|voter| voter.id))[..] {
+        [own, other] | [other, own] if own == *member_id => other,
+        _ => return None,
+    };
+    let (log, mut next) = (files.log()?, applied + 1);
+    while next <= *last_index {
+        let entries =
+            log.entries(next, CHUNK_BYTES).ok().filter(|it| it.first().is_some_and(|it| it.index() == next))?;
+        entries.iter().all(|entry| entry.r#type() == EntryType::EntryNormal).then_some(())?;
+        next += entries.len() as u64;
+    }
+    Some(partner)
+}
+
 impl Survivor {
     /// `None` if there is nobody to ask. `is_restored` means that all markers are about other files.
-    pub(super) fn examine(Setup { files, applicant, .. }: &Setup, force: Force, is_restored: bool) -> Option<Survivor> {
+    pub(super) fn examine(
+        Setup { files, applicant, .. }: &Setup,
+        force: Force,
+        marker: Marker,
+        is_restored: bool,
+    ) -> Option<Survivor> {
         let (noted, history, rivals) = match is_restored {
             true => Default::default(),
             false => (files.peers().unwrap_or_default(), files.history().unwrap_or_default(), files.rivals()),
@@ -155,6 +182,8 @@ impl Survivor {
             advertised: (applicant.peer_urls.clone(), advertised),
             has_flag: force != Force::Off,
             is_restored,
+            // A marker says that the files lack something, or that the cluster has gone on without them.
+            partner: (is_spent && marker == Marker::None).then(|| partner_of(files, &remains)).flatten(),
         };
         (!survivor.peer_urls.is_empty()).then_some(survivor)
     }
@@ -191,8 +220,11 @@ impl Survivor {
         let is_longer = |end: LogEnd| end.index > last_index && end.term >= last_term;
         let has_leader = peers.iter().any(|(url, peer)| peer.has_leader && peer.votes_at(url));
         let local = Local { member_id, cluster_id };
+        let is_partner = |bid: &Bid| Some(bid.member_id) == self.partner && bid.cluster_id == cluster_id;
+        let partner_starts = sightings.iter().any(|it| matches!(it, Sighting::Bids(bid) if is_partner(bid)));
+        let has_lost_partner = self.partner.is_some() && !has_majority && !partner_starts;
         match best_bid {
-            _ if is_spent => Cluster::Spent,
+            _ if is_spent && !has_lost_partner => Cluster::Spent,
             _ if mutation!(ForceOverrulesPeers) => Cluster::Lost,
             _ if runners.iter().any(|(url, it)| it.is_rival(url, local, history)) => Cluster::Rival,
             _ if has_majority || has_leader && has_waited => Cluster::Majority,

@@ -107,7 +107,7 @@ impl Start {
         if is_restored && marker != Marker::PuttingAside {
             marker = Marker::None;
         }
-        let survivor = Survivor::examine(&setup, force, is_restored);
+        let survivor = Survivor::examine(&setup, force, marker, is_restored);
         let knows_entry = damage.as_ref().is_some_and(|damage| damage.lacks.is_some());
         let evidence = Evidence {
             flags: *flags,
@@ -197,6 +197,10 @@ impl Start {
         self.surveys += 1;
         let find = |survivor: &Survivor| survivor.find_cluster(sightings, self.surveys >= LEADER_SURVEYS);
         self.evidence.cluster = self.survivor.as_ref().map_or(Cluster::Lost, find);
+        if let Some(survivor) = self.survivor.as_mut().filter(|_| self.evidence.cluster == Cluster::Lost) {
+            // Rivals disregard a spent bid, but this force takes effect.
+            survivor.bid.is_spent = false;
+        }
         match self.evidence.cluster {
             Cluster::Spent => Some(IGNORED_FORCE),
             Cluster::Unsettled if self.surveys == 1 => Some(UNSETTLED),

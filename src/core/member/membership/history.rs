@@ -192,7 +192,7 @@ impl Membership {
     pub(super) fn follow_force(&mut self, store: &mut Store, context: &[u8]) {
         if let Some(forced) = std::str::from_utf8(context).ok().and_then(History::in_entry) {
             self.set_history(store, forced);
-            skip::plan_forced(store);
+            skip::plan(store);
         }
     }
 

@@ -109,12 +109,12 @@ impl Watchers {
         self.chunks_made = round.chunks_made();
     }
 
-    /// The client of a watcher that starts at a skipped revision may have seen changes that this history lacks. A
-    /// watcher from an older revision passes.
+    /// Cancels the watchers whose clients have seen a skipped revision, and so a change that this history lacks. One
+    /// that starts at the first skipped revision has seen only older ones, and passes.
     fn cancel_skipped(&mut self, view: &View) {
         for skipped in view.skipped() {
             let behind = self.cursors.within(skipped.start, skipped.end - 1);
-            for watcher in Vec::from_iter(behind.filter(|watcher| self.watchers[*watcher].start >= skipped.start)) {
+            for watcher in Vec::from_iter(behind.filter(|watcher| self.watchers[*watcher].start > skipped.start)) {
                 self.cancel_compacted(watcher, skipped.end);
             }
         }

@@ -83,7 +83,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     }
     let (bucket, named) = (super::open(flags, url)?, super::timeline(flags));
     let all = archive::contents(&bucket, named).map_err(failed)?;
-    let plan = archive::plan_restore(&bucket, &all, named, target).map_err(failed)?;
+    let plan = archive::plan(&bucket, &all, named, target).map_err(failed)?;
     let _signals = Deferred::begin();
     let mut stages = Stages::default();
     let mut show = |event: Event<'_>| super::show(&mut stages, event);
@@ -96,10 +96,10 @@ fn run(context: &mut Context) -> Result<(), Failure> {
         }
         Some(path) => {
             let output = Output::create(path).map_err(failed)?;
-            let beside = output.part().map(|part| part.parent().unwrap_or(Path::new("")).to_owned());
-            let above = beside.unwrap_or_else(std::env::temp_dir);
+            let beside = output.part().map(|part| part.parent().filter(|it| !it.as_os_str().is_empty()));
+            let above = beside.map_or_else(std::env::temp_dir, |folder| folder.unwrap_or(Path::new(".")).to_owned());
             let restored =
-                restore::to_snapshot(&bucket, &plan, &all, bump, (&above, output.file()), &mut show).map_err(failed)?;
+                restore::to_snapshot(&bucket, &plan, bump, (&above, output.file()), &mut show).map_err(failed)?;
             say = output.info_printer();
             output.finish().map_err(failed)?;
             (restored, None)
@@ -132,8 +132,9 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     let mut same = format!("--timeline {timeline} --to-index {index}");
     if keep_revision {
         same += " --keep-revision";
-    } else if bump > 0 {
-        say(&format!("The revision is now {new_revision}, and all older ones are compacted."));
+    }
+    if bump > 0 {
+        say(&format!("The bump raises the revision to {new_revision}, and compacts all older ones."));
         same += &format!(" --bump-revision {bump} --mark-compacted");
     }
     if file.is_none() && request.initial_cluster.contains(',') {

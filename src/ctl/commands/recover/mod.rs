@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use lockstep_core::member::life_cycle::recovery::{Survey, Waiter};
 use lockstep_core::member::repair::with_doctor;
-use lockstep_core::member::skip::unused_revision;
+use lockstep_core::member::skip::{unused_revision, width_warning};
 use lockstep_core::member::summary::{Raised, Summary};
 use lockstep_host::text::time;
 
@@ -225,23 +225,21 @@ fn show_plan(survey: &Survey, archived: Option<&Archived>) {
     let doubt = archived.and_then(|one| one.doubt(best));
     let notes = survey.notes.iter().cloned().chain(damage).chain(doubt);
     notes.for_each(|note| say_error(&format!("Warning: {note}")));
+    // A survivor skips at once, so the summary would be too late. That of a restored archive comes in time.
+    let skipped_to = unused_revision(best.revision, time::unix_ms());
+    width_warning(best.revision, skipped_to).filter(|_| better.is_none()).into_iter().for_each(say_error);
 }
 
 fn from_survivor(settings: &Settings, survey: &Survey, archived_revision: i64) -> Result<Summary, Failure> {
     let (best, name) = (survey.best(), survey.best().name());
     let seen = survey.survivors.iter().map(|one| one.revision).fold(archived_revision, i64::max);
-    // A member of 0.6.0 skips no revisions by itself.
-    let amount = unused_revision(seen, time::unix_ms()) - best.revision;
     let signals = Deferred::begin();
-    order(settings, best, &format!("bump={amount}")).map_err(|unconfirmed| {
+    order(settings, best, "bump=0").map_err(|unconfirmed| {
         refused(match unconfirmed {
             Unconfirmed::NeedsRoot => format!(
                 "{name} refuses: that needs the user root, who cannot log in without a quorum, except by a \
                  certificate. Stop all members, and start it once with --force-new-cluster"
             ),
-            Unconfirmed::Refused(_) if best.has_leader => {
-                format!("{name} is a learner that remembers its dead leader: restart it, and run the command again")
-            }
             Unconfirmed::Refused(why) => format!("{name} refuses: {why}. Nothing was changed"),
             Unconfirmed::Lost(why) => {
                 format!("{name} may or may not be restarting: {why}. Run the command again once {name} answers")
@@ -260,7 +258,7 @@ fn from_survivor(settings: &Settings, survey: &Survey, archived_revision: i64) -
     report_leavers(settings, leavers);
     let id = |hex: &str| u64::from_str_radix(hex, 16).unwrap_or_default();
     let (cluster_id, members) = (id(&best.cluster_id), vec![(id(&best.member_id), name.to_owned())]);
-    Ok(Summary { cluster_id, members, revision, raised: Raised::BySkip, stops_old_members: true })
+    Ok(Summary { cluster_id, members, revision, raised: Raised::BySkip, warning: None, stops_old_members: true })
 }
 
 /// Returns the member's new revision. With `--auto-rejoin`, others may have joined it before the first look.
@@ -306,8 +304,7 @@ fn report_leavers(settings: &Settings, leavers: Vec<(&Page, bool)>) {
 }
 
 fn order(settings: &Settings, survivor: &Page, order: &str) -> Result<(), Unconfirmed> {
-    let member = if survivor.version > 0 { format!("member={}&", survivor.member_id) } else { String::new() };
-    let path = format!("{PAGE}?cluster={}&{member}{order}", survivor.cluster_id);
+    let path = format!("{PAGE}?cluster={}&member={}&{order}", survivor.cluster_id, survivor.member_id);
     match block_on(probe::request(settings, &survivor.url, "POST", &path)).map_err(Unconfirmed::Lost)? {
         (200, _) => Ok(()),
         (403, _) => Err(Unconfirmed::NeedsRoot),

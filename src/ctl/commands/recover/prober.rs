@@ -41,10 +41,6 @@ impl Prober for Members<'_> {
         self.0.dialing.address(one) == self.0.dialing.address(other)
     }
 
-    fn reads(&self, url: &str) -> bool {
-        matches!(block_on(probe::request(self.0, url, "GET", "/readyz/linearizable_read")), Ok((200, _)))
-    }
-
     fn is_linked(&self, urls: &[String], id: &str) -> bool {
         probe::lasting_link(self.0, urls, id) >= Link::WasUp
     }

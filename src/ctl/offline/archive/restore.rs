@@ -41,17 +41,10 @@ pub(crate) fn seen(all: &[Contents]) -> i64 {
     all.iter().map(|one| one.newest.revision).max().unwrap_or(0)
 }
 
-fn bump(store: &mut Store, amount: i64, plan: &Plan, all: &[Contents]) -> Result<Restored, Error> {
+fn bump(store: &mut Store, amount: i64) -> Result<Restored, Error> {
     let (index, revision) = (store.consistent_index(), store.revision());
     let new_revision = revision.saturating_add(amount);
     if new_revision > revision {
-        let used = all.iter().find(|one| one.timeline == plan.timeline).map_or(0, |one| one.newest.revision);
-        if new_revision <= used {
-            return Err(Error::Refused(format!(
-                "--bump-revision is too small: clients may have seen revisions up to {used}, which would be used \
-                 again. Leave out that flag and --mark-compacted, and the new cluster skips enough"
-            )));
-        }
         store.raise_revision(new_revision).map_err(store::Error::from)?;
     }
     Ok(Restored { index, revision, new_revision })
@@ -92,12 +85,11 @@ pub(crate) fn to_successor(
 pub(crate) fn to_snapshot(
     bucket: &dyn Bucket,
     plan: &Plan,
-    all: &[Contents],
     bump_revision: i64,
     (above, out): (&Path, impl Write),
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<Restored, Error> {
-    let change = |store: &mut Store| Ok::<_, Error>((bump(store, bump_revision, plan, all)?, alarms::disarm(store)?));
+    let change = |store: &mut Store| Ok::<_, Error>((bump(store, bump_revision)?, alarms::disarm(store)?));
     let ((restored, notes), (mut store, _backend)) =
         rebuild_temporarily(bucket, plan, above, say, |replay| replay.change(change))?;
     notes.iter().for_each(|note| say(Event::Note(note)));
@@ -123,7 +115,7 @@ fn make_directory(
     let replaced = check_lost.map(|_| history()).transpose()?;
     let unfinished = Unfinished::begin(&request.data_dir, request.wal_dir.as_deref())?;
     let new_cluster = |store: &mut Store| {
-        let (restored, notes) = (bump(store, request.bump_revision, plan, all)?, alarms::disarm(store)?);
+        let (restored, notes) = (bump(store, request.bump_revision)?, alarms::disarm(store)?);
         // The previous release computes the same state, so that members which it restores agree.
         let disarmed = if notes.is_empty() { "" } else { "/disarmed" };
         let state = format!("/{:x}/{}/{}{disarmed}", plan.timeline.id, restored.index, restored.new_revision);
@@ -134,7 +126,7 @@ fn make_directory(
         let skip = request.plan(restored.revision, seen(all));
         store::revise(store, &Loaded::default(), &mut ending.keep(0, skip))?;
         if let Some(history) = replaced {
-            // Members of an etcd or an earlier release tell no history. The former cluster may have replaced others.
+            // An etcd tells no history. The former cluster may have replaced others.
             let marks = [History::default(), history].map(|history| history.mark(plan.timeline.cluster_id));
             for id in marks.into_iter().chain(former.removed()) {
                 store.bucket_put(mvcc::Bucket::MembersRemoved, format!("{id:x}").as_bytes(), b"removed");

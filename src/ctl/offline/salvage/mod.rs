@@ -191,7 +191,8 @@ fn write(
     report.removed_alarms = notes.len();
     report.notes.extend(notes);
     let revision = store.revision();
-    let plan = request.bump_revision.map_or(Plan::Skip { after: revision - 1, seen }, |_| Plan::Keep);
+    // A watch passes at the first skipped revision. The salvaged state may have holes, so that one must be compacted.
+    let plan = Plan::Skip { after: revision - 2, seen };
     let view = store.publish(store.consistent_index());
 
     // The ids depend on the state. So old members are rejected, and so are members that were salvaged differently.

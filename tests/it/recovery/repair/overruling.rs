@@ -63,6 +63,22 @@ fn a_left_over_flag_loses_no_write_after_a_power_cut() {
 }
 
 #[test]
+fn one_of_two_voters_ignores_a_left_over_flag_only_while_the_other_one_answers() {
+    let mut cluster = Cluster::lockstep(2, &[FORCE]);
+    cluster.set(1, "paid", "");
+    cluster.members[0].terminate();
+    cluster.members[0].restart();
+    assert!(cluster.members[0].log().contains("ignored --force-new-cluster"));
+    assert_eq!(members(&cluster).len(), 2);
+
+    cluster.members[1].kill();
+    cluster.members[0].terminate();
+    cluster.members[0].restart();
+    assert!(members(&cluster).len() == 1 && cluster.value(0, "paid").is_some());
+    assert_refuses(&mut cluster.members[1], "was forced too");
+}
+
+#[test]
 fn a_left_over_flag_does_not_hinder_the_recovery_command() {
     let cluster = left_over();
     eventually("the recovery", || at(&cluster, 0).attempt("cluster recover --yes"));
@@ -175,7 +191,15 @@ fn an_empty_voter_stops_for_a_replica_that_calls_late() {
     cluster.members[0].restart();
     cluster.members[replica].spawn();
     assert_eq!(cluster.members[0].wait_end().code(), Some(1));
-    assert_refuses(&mut cluster.members[0], "bootstrapped a second cluster");
+    let log = cluster.members[0].log();
+    assert!(log.contains("bootstrapped a second cluster") && log.contains("member remove"), "{log}");
+
+    // The operator may keep either cluster.
+    cluster.members[replica].terminate();
+    cluster.members[0].restart();
+    cluster.set(0, "new", "");
+    cluster.members[0].kill();
+    cluster.members[replica].spawn();
     eventually("the recovery", || at(&cluster, replica).attempt("cluster recover --yes"));
     assert!(cluster.value(replica, "a").is_some());
 }

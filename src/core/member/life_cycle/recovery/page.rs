@@ -25,7 +25,7 @@ pub struct Page {
     pub members: Vec<Listed>,
     #[serde(default)]
     pub idle_ms: u64,
-    /// 0 at a release whose learners remember a dead leader, and whose orders name no member.
+    /// Always 1. The `lockstepctl` of the previous release takes a page without it for that of an older one.
     #[serde(default)]
     pub version: u64,
     #[serde(default)]

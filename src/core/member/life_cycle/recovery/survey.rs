@@ -15,8 +15,6 @@ pub trait Prober {
     fn ask_quickly(&self, urls: &[String], replicas: &[String]) -> (Vec<Answer>, Vec<Option<bool>>);
     /// Whether two URLs have the same address.
     fn is_same(&self, one: &str, other: &str) -> bool;
-    /// Whether the member answers a linearizable read.
-    fn reads(&self, url: &str) -> bool;
     /// Whether one of these members stays connected to the member `id`.
     fn is_linked(&self, urls: &[String], id: &str) -> bool;
 }
@@ -235,17 +233,12 @@ impl Answers<'_> {
     }
 
     fn check_quorum(&self, cluster_id: &str) -> Result<(), Refusal> {
-        for page in self.survivors(cluster_id).filter(|page| page.has_leader) {
-            if page.version > 0 || !page.is_learner() || self.prober.reads(&page.url) {
-                let advice = match page.members.len() {
-                    1 => "it is a cluster of its own, to which `member add --learner` adds members",
-                    _ => "for a dead member, use `member replace`. If members have died in the last seconds, try again",
-                };
-                return Err(Refusal::Unsafe(format!(
-                    "{} has a leader, so the quorum is not lost; {advice}",
-                    page.name()
-                )));
-            }
+        if let Some(page) = self.survivors(cluster_id).find(|page| page.has_leader) {
+            let advice = match page.members.len() {
+                1 => "it is a cluster of its own, to which `member add --learner` adds members",
+                _ => "for a dead member, use `member replace`. If members have died in the last seconds, try again",
+            };
+            return Err(Refusal::Unsafe(format!("{} has a leader, so the quorum is not lost; {advice}", page.name())));
         }
         let voters = best(self.survivors(cluster_id)).members.iter().filter(|member| !member.is_learner);
         let (count, reached) =
