@@ -54,12 +54,18 @@ pub(super) enum Failure {
 #[derive(Debug)]
 struct Checked(HttpClient);
 
+impl Connector {
+    /// A client that passes on all answers as they are, for a library that judges them itself.
+    pub(super) fn plain(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let options = self.0.iter().cloned().fold(options.clone(), ClientOptions::with_root_certificate);
+        ReqwestConnector::default().connect(&options)
+    }
+}
+
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         // The callers have time limits of their own, which grow with the size of an object.
-        let options = options.clone().with_timeout_disabled();
-        let options = self.0.iter().cloned().fold(options, ClientOptions::with_root_certificate);
-        Ok(HttpClient::new(Checked(ReqwestConnector::default().connect(&options)?)))
+        Ok(HttpClient::new(Checked(self.plain(&options.clone().with_timeout_disabled())?)))
     }
 }
 

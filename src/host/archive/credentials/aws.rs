@@ -17,8 +17,8 @@ const FILES: [(&str, &str); 2] =
 /// Keys of a profile, by precedence. AWS's tools prefer the `services` section, which would move existing archives.
 const S3_ENDPOINTS: [&str; 4] = ["s3api.endpoint_url", "s3.endpoint_url", "endpoint_url", "services.s3.endpoint_url"];
 const REGIONS: [&str; 3] = ["s3api.region", "s3.region", "region"];
-/// With these, AWS's client of S3 chooses other hosts. Each is a key of a profile, and has a variable.
-const OTHER_HOSTS: [&str; 3] = ["use_fips_endpoint", "use_dualstack_endpoint", "ignore_configured_endpoint_urls"];
+/// Switches for the host of S3. Each is a key of a profile, and has a variable.
+const HOST_SWITCHES: [&str; 3] = ["use_fips_endpoint", "use_dualstack_endpoint", "ignore_configured_endpoint_urls"];
 
 pub(super) type Profiles = BTreeMap<String, Settings>;
 
@@ -33,23 +33,29 @@ pub(super) fn client(sources: &mut Sources, dialect: Dialect) -> Result<Client, 
     let region = variable(Key::Region).or_else(|| in_profile(&REGIONS)).unwrap_or_else(|| "us-east-1".to_owned());
     check_label("AWS_REGION", &region)?;
     let endpoint = variable(Key::S3Endpoint).or(variable(Key::Endpoint)).or_else(|| in_profile(&S3_ENDPOINTS));
-    let other_domain = || domain_of(&region).filter(|domain| domain != "amazonaws.com");
-    let endpoint = endpoint.or_else(|| Some(format!("https://s3.{region}.{}", other_domain()?)));
+    let variable_of = |key: &str| format!("AWS_{}", key.to_uppercase());
     let is_on = |key: &&str| {
-        let value = sources.variable(&format!("AWS_{}", key.to_uppercase())).or(profile.get(*key).cloned());
+        let value = sources.variable(&variable_of(key)).or(profile.get(*key).cloned());
         value.is_some_and(|value| value.eq_ignore_ascii_case("true"))
     };
-    let ignored = OTHER_HOSTS.into_iter().find(is_on).filter(|_| variable(Key::S3Endpoint).is_none());
-    sources.doubts.extend(ignored.map(|key| format!("{key} is ignored for S3: name the host in AWS_ENDPOINT_URL_S3")));
+    let [is_fips, is_dual_stack, _] = HOST_SWITCHES.map(|key| endpoint.is_none() && is_on(&key));
+    let ignored =
+        HOST_SWITCHES.into_iter().find(is_on).filter(|_| endpoint.is_some() && variable(Key::S3Endpoint).is_none());
+    let doubt = |key| format!("{} or {key} is ignored for S3, because an endpoint is configured", variable_of(key));
+    sources.doubts.extend(ignored.map(doubt));
+    let endpoint = endpoint.or_else(|| amazon_endpoint(&region, is_fips, is_dual_stack));
     let mut choices = Dialect { omits_checksum: variable(Key::Checksum).is_none(), keeps_host: false };
 
     let is_plain = is_plain(endpoint.as_deref())?;
     let names_instance = profiles.values().any(|profile| profile.contains_key("credential_source"));
     let chain = Chain::new(sources, profiles, (name, &profile), &region, variable(Key::Endpoint), &connector)?;
     if let Err(why) = chain.check() {
-        sources.allow_instance(&if why.is_empty() { USUAL.to_owned() } else { format!("{why}; {USUAL}") })?;
+        if !chain.has_web_identity() {
+            sources.allow_instance(&if why.is_empty() { USUAL.to_owned() } else { format!("{why}; {USUAL}") })?;
+        }
+        let source = if chain.has_web_identity() { "web identity" } else { "instance" };
         let is_unexpected = !why.is_empty() && !names_instance && sources.variable("AWS_PROFILE").is_some();
-        sources.doubts.extend(is_unexpected.then(|| format!("the credentials of the instance are used; {why}")));
+        sources.doubts.extend(is_unexpected.then(|| format!("the credentials of the {source} are used; {why}")));
     }
     let builder = builder.with_bucket_name(&sources.bucket).with_region(&region);
     let mut builder = builder.with_allow_http(is_plain).with_credentials(Renewed::new(chain));
@@ -61,7 +67,8 @@ pub(super) fn client(sources: &mut Sources, dialect: Dialect) -> Result<Client, 
         let style = sources.variable("AWS_VIRTUAL_HOSTED_STYLE_REQUEST").map(|value| value.to_ascii_lowercase());
         let by_variable = style.as_deref().is_some_and(|value| ["1", "true", "on", "yes", "y"].contains(&value));
         let by_profile = style.is_none() && profile.get("s3.addressing_style").is_some_and(|style| style == "virtual");
-        choices.keeps_host = by_profile || by_variable && !names_bucket(endpoint, &sources.bucket);
+        // Amazon's hosts for FIPS serve only virtual hosts.
+        choices.keeps_host = is_fips || by_profile || by_variable && !names_bucket(endpoint, &sources.bucket);
         if choices.keeps_host && !dialect.keeps_host {
             builder = match virtual_host(endpoint, &sources.bucket) {
                 Some(url) => builder.with_config(Key::S3Endpoint, url).with_virtual_hosted_style_request(true),
@@ -70,6 +77,15 @@ pub(super) fn client(sources: &mut Sources, dialect: Dialect) -> Result<Client, 
         }
     }
     Ok(Client { choices, ..Client::new(builder.build(), endpoint)? })
+}
+
+/// Amazon's endpoint for a region. `None` if it is the one that `object_store` chooses.
+fn amazon_endpoint(region: &str, is_fips: bool, is_dual_stack: bool) -> Option<String> {
+    let fips = if is_fips { "-fips" } else { "" };
+    let dual_stack = if is_dual_stack { ".dualstack" } else { "" };
+    let domain = domain_of(region).unwrap_or_else(|| "amazonaws.com".to_owned());
+    let is_usual = !is_fips && !is_dual_stack && domain == "amazonaws.com";
+    (!is_usual).then(|| format!("https://s3{fips}{dual_stack}.{region}.{domain}"))
 }
 
 /// The sections of both files.

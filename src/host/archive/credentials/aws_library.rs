@@ -1,10 +1,11 @@
-//! Lets `aws-config` find AWS's credentials and hosts. It gets our variables, files and HTTP client.
+//! Lets `aws-config` find AWS's credentials and hosts. It gets our variables, files and HTTP client, and
+//! has its own order of sources, retries and time limits.
 
 use std::collections::HashMap;
+use std::time::Duration;
 use std::{future, io};
 
 use async_trait::async_trait;
-use aws_config::retry::RetryConfig;
 use aws_config::{BehaviorVersion, ConfigLoader, Region};
 use aws_runtime::env_config::file::{EnvConfigFileKind, EnvConfigFiles};
 use aws_sdk_sts::config::endpoint::{DefaultResolver, Params, ResolveEndpoint};
@@ -16,21 +17,16 @@ use futures_util::FutureExt;
 use object_store::aws::AwsCredential;
 use object_store::client::HttpClient;
 use tokio::task::unconstrained;
+use tokio::time::timeout;
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber;
 
 use super::aws::Profiles;
 use super::syntax::Settings;
-use super::tokens::{Error, Issuer};
+use super::tokens::{Error, Issued, Issuer};
 use super::{Sources, word};
 use crate::archive::transport::{Connector, Failure, text_of};
 
-/// Each variable of a web identity, and its key in a profile.
-const WEB_IDENTITY: [(&str, &str); 3] = [
-    (TOKEN_FILE, "web_identity_token_file"),
-    ("AWS_ROLE_ARN", "role_arn"),
-    ("AWS_ROLE_SESSION_NAME", "role_session_name"),
-];
 const TOKEN_FILE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 /// The keys of a profile that the library gets.
 const PASSED: [&str; 14] = [
@@ -54,19 +50,27 @@ const STS_ENDPOINTS: [&str; 2] = ["services.sts.endpoint_url", "sts.endpoint_url
 /// These need a person or another program.
 const UNSUPPORTED: [&str; 5] = ["credential_process", "sso_session", "sso_start_url", "login_session", "mfa_serial"];
 
-/// The library's search: variables, then the profile with its roles, then the container and the instance.
+/// The library's search: keys in variables, the profile with its roles, the variables of a web identity, the
+/// container, and the instance.
 pub(super) struct Chain {
     variables: HashMap<String, String>,
     profiles: Profiles,
     profile: String,
     region: Region,
     instance_credentials: bool,
-    client: Transport,
+    client: HttpClient,
 }
 
-/// Without a client, no request is sent, and no time passes.
-#[derive(Clone, Debug)]
-struct Transport(Option<HttpClient>);
+/// Sends the library's requests.
+#[derive(Debug)]
+struct Transport {
+    client: HttpClient,
+    timeout: Duration,
+}
+
+/// Stands for the network and the clock in a search that sends no request, and in which no time passes.
+#[derive(Debug)]
+struct Offline;
 
 impl Chain {
     /// `endpoint` is that of all services, under any of the names that `object_store` knows.
@@ -97,22 +101,23 @@ impl Chain {
         if let Some((one, other)) = first.filter(|(_, other)| !variables.contains_key(*other)) {
             return Err(format!("{one} needs {other}"));
         }
-        // Variables take precedence over files, also those that the library reads after the profile.
-        if variables.contains_key(TOKEN_FILE) {
-            let settings = profiles.entry(profile.clone()).or_default();
-            settings.retain(|key, _| !["credential_source", "mfa_serial"].contains(&key.as_str()));
-            settings.insert("role_session_name".to_owned(), "WebIdentitySession".to_owned());
-            settings
-                .extend(WEB_IDENTITY.iter().filter_map(|(name, key)| Some(((*key).into(), variables.remove(*name)?))));
-        }
-        let (region, client) = (Region::new(region.to_owned()), sources.token_client("AWS_", connector)?);
-        let instance_credentials = sources.instance_credentials;
-        Ok(Chain { variables, profiles, profile, region, instance_credentials, client: Transport(Some(client)) })
+        variables.entry("AWS_ROLE_SESSION_NAME".to_owned()).or_insert_with(|| "WebIdentitySession".to_owned());
+        let region = Region::new(region.to_owned());
+        let client = connector.plain(&sources.token_options("AWS_")).map_err(|error| error.to_string())?;
+        Ok(Chain { variables, profiles, profile, region, instance_credentials: sources.instance_credentials, client })
     }
 
-    /// Searches up to the first request, and without the instance. Without a profile, the error is empty.
+    /// Whether the variables of a web identity follow after a profile without credentials.
+    pub(super) fn has_web_identity(&self) -> bool {
+        self.variables.contains_key(TOKEN_FILE) && self.setting("credential_source").is_none()
+    }
+
+    /// Searches the keys in variables and the profile, up to the first request. Without a profile, the error is empty.
     pub(super) fn check(&self) -> Result<(), String> {
-        let loader = self.loader(Transport(None), false).sleep_impl(Transport(None));
+        let mut variables = self.variables_for(false);
+        variables.remove(TOKEN_FILE);
+        let offline = http_client_fn(|_, _| SharedHttpConnector::new(Offline));
+        let loader = self.loader(variables).http_client(offline).sleep_impl(Offline);
         let Some(Err(error)) = unconstrained(search(loader)).now_or_never() else { return Ok(()) };
         let cause = std::iter::successors(Some(&*error as &dyn std::error::Error), |cause| cause.source()).last();
         // A token's file may come later.
@@ -131,18 +136,23 @@ impl Chain {
         Err(format!("the profile {:?}: {why}", self.profile))
     }
 
-    fn loader(&self, transport: Transport, with_instance: bool) -> ConfigLoader {
+    fn setting(&self, key: &str) -> Option<&String> {
+        self.profiles.get(&self.profile)?.get(key)
+    }
+
+    fn variables_for(&self, with_instance: bool) -> HashMap<String, String> {
         let mut variables = self.variables.clone();
         if !with_instance {
             variables.retain(|name, _| !name.starts_with("AWS_CONTAINER_"));
             variables.insert("AWS_EC2_METADATA_DISABLED".to_owned(), "true".to_owned());
         }
+        variables
+    }
+
+    fn loader(&self, variables: HashMap<String, String>) -> ConfigLoader {
         let files = EnvConfigFiles::builder().with_contents(EnvConfigFileKind::Config, strictly(&self.profiles));
-        let connector = SharedHttpConnector::new(transport);
-        // The session repeats requests.
-        let loader = aws_config::defaults(BehaviorVersion::latest()).retry_config(RetryConfig::disabled());
-        let loader = loader.env(variables.into()).profile_files(files.build()).region(self.region.clone());
-        loader.http_client(http_client_fn(move |_, _| connector.clone()))
+        let loader = aws_config::defaults(BehaviorVersion::latest());
+        loader.env(variables.into()).profile_files(files.build()).region(self.region.clone())
     }
 }
 
@@ -151,30 +161,51 @@ impl Issuer for Chain {
     type Token = AwsCredential;
 
     fn purpose(&self) -> String {
-        let setting = |key| self.profiles.get(&self.profile)?.get(key);
-        match (setting("role_arn"), setting("web_identity_token_file")) {
-            (Some(role), Some(_)) => format!("assuming the role_arn {role} with the file of a web identity"),
-            (Some(role), None) => format!("assuming the role_arn {role}"),
+        let of_web = |role| format!("assuming the role_arn {role} with the file of a web identity");
+        match (self.setting("role_arn"), self.variables.get("AWS_ROLE_ARN")) {
+            (Some(role), _) if self.setting("web_identity_token_file").is_some() => of_web(role),
+            (Some(role), _) => format!("assuming the role_arn {role}"),
+            (None, Some(role)) if self.has_web_identity() && self.setting("aws_access_key_id").is_none() => {
+                of_web(role)
+            }
             (None, _) => format!("finding credentials for the profile {:?}", self.profile),
         }
     }
 
-    async fn issue(&self) -> Result<AwsCredential, Error> {
-        search(self.loader(self.client.clone(), self.instance_credentials)).await
+    async fn issue(&self) -> Result<Issued<AwsCredential>, Error> {
+        let client = self.client.clone();
+        let transport = http_client_fn(move |settings, _| {
+            // Our client does not tell when it has connected, so the two limits are added.
+            let timeout = settings.read_timeout().map(|read| read + settings.connect_timeout().unwrap_or_default());
+            SharedHttpConnector::new(Transport { client: client.clone(), timeout: timeout.unwrap_or(Duration::MAX) })
+        });
+        search(self.loader(self.variables_for(self.instance_credentials)).http_client(transport)).await
     }
 }
 
 impl HttpConnector for Transport {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
-        let Some(client) = self.0.clone() else { return HttpConnectorFuture::new(future::pending()) };
-        HttpConnectorFuture::new(
-            async move { send(client, request).await.map_err(|why| ConnectorError::other(why, None)) },
-        )
+        let body = request.body().bytes().unwrap_or_default();
+        if body.starts_with(b"Action=AssumeRoleWithWebIdentity") && !request.uri().starts_with("https://") {
+            let refusal = Failure::Other("a web identity needs an AWS_ENDPOINT_URL_STS with https://".to_owned());
+            return HttpConnectorFuture::ready(Err(ConnectorError::user(refusal.into())));
+        }
+        let sending = timeout(self.timeout, send(self.client.clone(), request));
+        let late = format!("no answer within {} s", self.timeout.as_secs());
+        HttpConnectorFuture::new(async move {
+            sending.await.map_err(|_| ConnectorError::timeout(late.into()))?.map_err(ConnectorError::io)
+        })
     }
 }
 
-impl AsyncSleep for Transport {
-    fn sleep(&self, _: std::time::Duration) -> Sleep {
+impl HttpConnector for Offline {
+    fn call(&self, _: HttpRequest) -> HttpConnectorFuture {
+        HttpConnectorFuture::new(future::pending())
+    }
+}
+
+impl AsyncSleep for Offline {
+    fn sleep(&self, _: Duration) -> Sleep {
         Sleep::new(future::pending())
     }
 }
@@ -186,25 +217,23 @@ pub(super) fn domain_of(region: &str) -> Option<String> {
     Some(endpoint.url().split_once(&format!(".{region}."))?.1.to_owned())
 }
 
-async fn search(loader: ConfigLoader) -> Result<AwsCredential, Error> {
+async fn search(loader: ConfigLoader) -> Result<Issued<AwsCredential>, Error> {
     let search = async {
         let provider = loader.load().await.credentials_provider().ok_or("aws-config has no provider")?;
         Ok::<_, Error>(provider.provide_credentials().await?)
     };
     // The library logs each step, and our callers report the result.
     let found = search.with_subscriber(Dispatch::none()).await?;
-    Ok(AwsCredential {
+    let token = AwsCredential {
         key_id: word("AWS_ACCESS_KEY_ID", found.access_key_id())?,
         secret_key: word("AWS_SECRET_ACCESS_KEY", found.secret_access_key())?,
         token: found.session_token().map(|token| word("AWS_SESSION_TOKEN", token)).transpose()?,
-    })
+    };
+    Ok(Issued { token, expiry: found.expiry() })
 }
 
 async fn send(client: HttpClient, request: HttpRequest) -> Result<HttpResponse, Error> {
     let body = request.body().bytes().unwrap_or_default().to_vec();
-    if body.starts_with(b"Action=AssumeRoleWithWebIdentity") && !request.uri().starts_with("https://") {
-        return Err(Failure::Other("a web identity needs an AWS_ENDPOINT_URL_STS with https://".to_owned()).into());
-    }
     let (head, body) = client.execute(request.try_into_http1x()?.map(|_| body.into())).await?.into_parts();
     Ok(http::Response::from_parts(head, text_of(body).await?.into()).try_into()?)
 }

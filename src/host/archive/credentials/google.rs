@@ -6,11 +6,11 @@ use std::path::Path;
 use async_trait::async_trait;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use object_store::ClientConfigKey;
-use object_store::client::{HttpClient, HttpRequestBody};
+use object_store::client::{HttpClient, HttpConnector, HttpRequestBody};
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder, GoogleConfigKey as Key};
 use serde_json::{Value, json};
 
-use super::tokens::{self, Issuer, Renewed, ask, form};
+use super::tokens::{self, Issued, Issuer, Renewed, ask, form};
 use super::{Client, Sources, is_plain, no_retries, read, word};
 
 const USUAL: &str = "set GOOGLE_APPLICATION_CREDENTIALS to the key file of a service account";
@@ -41,7 +41,8 @@ pub(super) fn client(sources: &mut Sources) -> Result<Client, String> {
         if file["type"] == "service_account" {
             builder = builder.with_service_account_key(text);
         } else {
-            let account = Account { file, client: sources.token_client("GOOGLE_", &connector)? };
+            let client = connector.connect(&sources.token_options("GOOGLE_")).map_err(|error| error.to_string())?;
+            let account = Account { file, client };
             account.check(sources).map_err(|why| format!("{path}: {why}"))?;
             builder = builder.with_credentials(Renewed::new(account));
         }
@@ -142,9 +143,10 @@ impl Issuer for Account {
         format!("getting a token for the {}", self.field("type"))
     }
 
-    async fn issue(&self) -> Result<GcpCredential, tokens::Error> {
+    async fn issue(&self) -> Result<Issued<GcpCredential>, tokens::Error> {
         let is_user = self.field("type") == "authorized_user";
-        Ok(GcpCredential { bearer: if is_user { self.refresh().await? } else { self.exchange().await? } })
+        let bearer = if is_user { self.refresh().await? } else { self.exchange().await? };
+        Ok(Issued { token: GcpCredential { bearer }, expiry: None })
     }
 }
 

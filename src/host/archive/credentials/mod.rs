@@ -16,7 +16,7 @@ use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use object_store::client::{HttpClient, HttpConnector};
+use object_store::client::HttpConnector;
 use object_store::list::PaginatedListStore;
 use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
 
@@ -167,13 +167,13 @@ impl Sources {
         })
     }
 
-    /// A client for services that issue tokens, with the proxy and the CAs of the store.
-    fn token_client(&self, prefix: &str, connector: &Connector) -> Result<HttpClient, String> {
+    /// The options of a client for services that issue tokens, with the proxy of the store.
+    fn token_options(&self, prefix: &str) -> ClientOptions {
         let setting =
             |name: &String| name.strip_prefix(prefix)?.to_ascii_lowercase().parse().ok().zip(self.variable(name));
         let settings = self.variables.keys().filter_map(setting);
         let options = settings.fold(ClientOptions::new(), |options, (key, value)| options.with_config(key, value));
-        connector.connect(&options.with_allow_http(true)).map_err(|error| error.to_string())
+        options.with_allow_http(true)
     }
 
     /// Fails unless the instance's credentials may be used. `usual` says how others are given.

@@ -2,40 +2,71 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use async_trait::async_trait;
 use http::header::CONTENT_TYPE;
 use object_store::CredentialProvider;
 use object_store::client::{HttpClient, HttpRequest};
-use tokio::sync::Mutex;
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+use tokio::time::timeout;
 
 use crate::archive::transport::{Failure, text_of};
 
-/// Tokens last an hour by default. If the store finds one expired earlier, the session makes a new client.
+/// A token is renewed after this time, or after half of its lifetime. If the store finds one expired all the same, the
+/// session makes a new client.
 const RENEWAL: Duration = Duration::from_secs(300);
+/// How long a request waits for the first token. It is below the request's own time limit, which blames the store.
+const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_secs(9);
 
 pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 
+/// A service that issues tokens.
 #[async_trait]
-pub(super) trait Issuer: Send + Sync {
+pub(super) trait Issuer: Send + Sync + 'static {
     type Token: Send + Sync;
 
     /// What the request for a token does, for errors.
     fn purpose(&self) -> String;
 
-    async fn issue(&self) -> Result<Self::Token, Error>;
+    async fn issue(&self) -> Result<Issued<Self::Token>, Error>;
 }
 
-/// Caches the token of an issuer.
+/// The answer of an issuer.
+pub(super) struct Issued<T> {
+    pub token: T,
+    pub expiry: Option<SystemTime>,
+}
+
+/// Caches the token of an issuer. Requests wait only for the first one: later ones are fetched beside them.
 pub(super) struct Renewed<I: Issuer> {
-    issuer: I,
-    cached: Mutex<Option<(Arc<I::Token>, Instant)>>,
+    issuer: Arc<I>,
+    cached: OnceCell<Arc<Mutex<Cached<I::Token>>>>,
+}
+
+struct Cached<T> {
+    token: Arc<T>,
+    renew_at: Instant,
 }
 
 impl<I: Issuer> Renewed<I> {
     pub(super) fn new(issuer: I) -> Arc<Renewed<I>> {
-        Arc::new(Renewed { issuer, cached: Mutex::new(None) })
+        Arc::new(Renewed { issuer: Arc::new(issuer), cached: OnceCell::new() })
+    }
+
+    async fn first(&self) -> Result<&Arc<Mutex<Cached<I::Token>>>, Error> {
+        let issue = || async { Ok(Arc::new(Mutex::new(Cached::of(self.issuer.issue().await?)))) };
+        let late = |_| Failure::Interrupted(format!("no answer within {} s", FIRST_TOKEN_TIMEOUT.as_secs()));
+        timeout(FIRST_TOKEN_TIMEOUT, self.cached.get_or_try_init(issue)).await.map_err(late)?
+    }
+}
+
+impl<T> Cached<T> {
+    fn of(Issued { token, expiry }: Issued<T>) -> Cached<T> {
+        let lifetime = expiry.and_then(|expiry| expiry.duration_since(SystemTime::now()).ok());
+        let pause = lifetime.map_or(RENEWAL, |lifetime| RENEWAL.min(lifetime / 2));
+        Cached { token: Arc::new(token), renew_at: Instant::now() + pause }
     }
 }
 
@@ -44,15 +75,6 @@ impl<I: Issuer> CredentialProvider for Renewed<I> {
     type Credential = I::Token;
 
     async fn get_credential(&self) -> object_store::Result<Arc<I::Token>> {
-        let mut cached = self.cached.lock().await;
-        if let Some((token, asked_at)) = &mut *cached {
-            // While the issuer fails or hangs, the former token stays in use.
-            if asked_at.elapsed() >= RENEWAL {
-                *asked_at = Instant::now();
-                *token = self.issuer.issue().await.map_or_else(|_| token.clone(), Arc::new);
-            }
-            return Ok(token.clone());
-        }
         let failed = |error: Error| {
             // The issuer's status must not pass for an answer of the bucket.
             let failure = Failure::of(&*error);
@@ -60,9 +82,20 @@ impl<I: Issuer> CredentialProvider for Renewed<I> {
             let failure = if failure.is_transient() { Failure::Interrupted(text) } else { Failure::Other(text) };
             object_store::Error::Generic { store: "credentials", source: Box::new(failure) }
         };
-        let token = Arc::new(self.issuer.issue().await.map_err(failed)?);
-        *cached = Some((token.clone(), Instant::now()));
-        Ok(token)
+        let shared = self.first().await.map_err(failed)?;
+        let mut cached = shared.lock();
+        if Instant::now() >= cached.renew_at {
+            cached.renew_at = Instant::now() + RENEWAL;
+            let issuer = self.issuer.clone();
+            let shared = shared.clone();
+            // While the issuer fails or hangs, the former token stays in use.
+            tokio::spawn(async move {
+                if let Ok(Ok(issued)) = timeout(RENEWAL, issuer.issue()).await {
+                    *shared.lock() = Cached::of(issued);
+                }
+            });
+        }
+        Ok(cached.token.clone())
     }
 }
 

@@ -2,10 +2,14 @@
 
 use std::fs;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use lockstep_core::ports::bucket::Bucket;
 use lockstep_host::archive::credentials::syntax::{Settings, connection_string, sections};
 use lockstep_host::archive::{Archive, Options};
+use lockstep_host::text::time;
+use parking_lot::Mutex;
 use proptest::prelude::*;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -48,6 +52,8 @@ const AWS_CONFIG: &str = "\
 [profile nested]\ns3 =\n  endpoint_url = http://localhost\n  addressing_style = virtual\nregion = south-1";
 const AWS_CONTAINER: &str =
     r#"{"AccessKeyId": "task", "SecretAccessKey": "a", "Token": "b", "Expiration": "2100-01-01T00:00:00Z"}"#;
+const STS_DENIAL: &str = "<ErrorResponse><Error><Code>AccessDenied</Code></Error></ErrorResponse>";
+const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/token AWS_ROLE_ARN=a";
 const GOOGLE_USER: &str = r#"{"type": "authorized_user", "client_id": "a", "client_secret": "b",
     "refresh_token": "$KEY", "token_uri": "$MOCK/token"}"#;
 const GOOGLE_EXTERNAL: &str = r#"{"type": "external_account", "audience": "a", "subject_token_type": "jwt",
@@ -111,7 +117,7 @@ fn serve(request: &Request) -> Answer {
     let given = ["ExternalId", "WebIdentityToken", "subject_token", "refresh_token"].map(field).concat();
     let token = format!("for-{}{given}", caller.unwrap_or(""));
     let text = match (request.bucket.as_str(), field("Action")) {
-        _ if field("RoleArn") == "denied" => return Answer::Refuse(403, "AccessDenied"),
+        _ if field("RoleArn") == "denied" => return Answer::Text(403, STS_DENIAL.to_owned()),
         ("token", _) => format!(r#"{{"access_token": "{token}"}}"#),
         ("impersonate", _) => format!(r#"{{"accessToken": "{token}"}}"#),
         (_, "") => return Answer::Serve,
@@ -135,7 +141,8 @@ fn profiles_of_aws_work_or_are_refused_with_their_cause() {
         ("AWS_PROFILE=chain", Ok("=for-for-colon7/")),
         ("AWS_PROFILE=typo AWS_CA_BUNDLE=$HOME/none AWS_ACCESS_KEY_ID=a\n AWS_SECRET_ACCESS_KEY=b", Ok("=a/")),
         ("AWS_PROFILE=typo", Err("AWS_PROFILE: there is no profile \"typo\" in ~/.aws/config")),
-        ("AWS_PROFILE=denied", Err("assuming the role_arn denied: AccessDenied")),
+        ("AWS_PROFILE=denied", Err("assuming the role_arn denied: ")),
+        ("AWS_PROFILE=denied", Err("AccessDenied")),
         ("AWS_PROFILE=circle", Err("leads to no keys")),
         ("AWS_PROFILE=orphan", Err("source profile none")),
         ("AWS_PROFILE=sso", Err("sso_session, which is not supported")),
@@ -148,11 +155,10 @@ fn profiles_of_aws_work_or_are_refused_with_their_cause() {
         ("AWS_ACCESS_KEY_ID=a", Err("needs AWS_SECRET_ACCESS_KEY")),
         ("AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/token", Err("needs AWS_ROLE_ARN")),
         // The token is for the store's own endpoint, which has no TLS here. It must not go to Amazon instead.
-        ("AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/token AWS_ROLE_ARN=a", Err("AWS_ENDPOINT_URL_STS with https://")),
-        (
-            "AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/token AWS_ROLE_ARN=a AWS_USE_FIPS_ENDPOINT=true",
-            Err("FIPS and custom endpoint"),
-        ),
+        (&format!("HOME=$HOME/none {WEB_IDENTITY}"), Err("AWS_ENDPOINT_URL_STS with https://")),
+        (&format!("HOME=$HOME/none {WEB_IDENTITY} AWS_USE_FIPS_ENDPOINT=true"), Err("FIPS and custom endpoint")),
+        (&format!("AWS_PROFILE=role {WEB_IDENTITY}"), Ok("=for-colon7/")),
+        (&format!("AWS_PROFILE=mfa {WEB_IDENTITY}"), Err("the credentials of the web identity are used")),
         ("HOME=$HOME/none AWS_ROLE_ARN=a", Err("no credentials")),
     ];
     Machine::new(MockS3::start()).check("s3", NO_KEYS, &cases);
@@ -179,6 +185,48 @@ fn the_instance_of_aws_is_asked_only_by_choice() {
 }
 
 #[test]
+fn a_passing_error_of_the_instance_is_repeated_and_its_silence_is_named() {
+    let mock = MockS3::start();
+    let list = || {
+        let archive = mock.open_with("s3", NO_KEYS, Options { instance_credentials: true, ..Options::default() });
+        archive.expect("a client").list("", "", 1)
+    };
+    // Only a second request meets the final refusal.
+    let errors = Mutex::new(vec![Answer::Text(503, String::new())]);
+    mock.hook(move |_| errors.lock().pop().unwrap_or(Answer::Text(403, String::new())));
+    assert_fails(list(), "request forbidden");
+    mock.hook(|_| Answer::Silence);
+    assert_fails(list(), "Ec2InstanceMetadata");
+}
+
+#[test]
+fn no_request_waits_for_the_renewal_of_a_token() {
+    let machine = Machine::new(MockS3::start());
+    let (is_renewing, may_renew) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let (renewing, allowed, issued) = (is_renewing.clone(), may_renew.clone(), AtomicBool::new(false));
+    machine.mock.hook(move |request| match serve(request) {
+        Answer::Text(200, text) if !issued.swap(true, Relaxed) => {
+            Answer::Text(200, text.replace("2100-01-01T00:00:00Z", &time::show(time::unix_ms() + 3_000)))
+        }
+        Answer::Text(200, text) => {
+            renewing.store(true, Relaxed);
+            eventually("a request has passed", || allowed.load(Relaxed));
+            Answer::Text(200, text.replace("for-colon7", "renewed"))
+        }
+        other => other,
+    });
+    let archive = machine.open("s3", &format!("{NO_KEYS} AWS_PROFILE=role")).expect("a client");
+    let last_request = || {
+        archive.list("", "", 1).expect("a list");
+        format!("{:?}", machine.mock.take_requests().iter().rfind(|request| request.bucket == "backups"))
+    };
+    eventually("a renewal", || last_request().contains("=for-colon7/") && is_renewing.load(Relaxed));
+    assert!(last_request().contains("=for-colon7/"));
+    may_renew.store(true, Relaxed);
+    eventually("the new token", || last_request().contains("=renewed/"));
+}
+
+#[test]
 fn requests_go_to_the_endpoint_and_name_the_bucket_once() {
     let machine = Machine::new(MockS3::start());
     let cases = [
@@ -189,6 +237,9 @@ fn requests_go_to_the_endpoint_and_name_the_bucket_once() {
         ("AWS_PROFILE=nested", Ok("/south-1/")),
         ("AWS_PROFILE=nested AWS_ENDPOINT_URL=$MOCK/", Ok("127.0.0.1")),
         ("AWS_ENDPOINT_URL=localhost:9000", Err("is no URL")),
+        // The mock is also the proxy, and leads to no other host.
+        ("AWS_USE_FIPS_ENDPOINT=true", Err("https://backups.s3-fips.us-east-1.amazonaws.com/etcd/a")),
+        ("AWS_USE_DUALSTACK_ENDPOINT=true", Err("https://s3.dualstack.us-east-1.amazonaws.com/backups/etcd/a")),
     ];
     machine.check("s3", NO_ENDPOINT, &cases);
     machine.mock.hook(|request| {
@@ -215,7 +266,8 @@ fn requests_go_to_the_endpoint_and_name_the_bucket_once() {
 fn no_error_repeats_a_misplaced_secret() {
     let machine = Machine::new(MockS3::start());
     machine.mock.hook(|_| Answer::Cut);
-    let token = format!("{NO_KEYS} AWS_ROLE_ARN=a AWS_WEB_IDENTITY_TOKEN_FILE={}", "hidden".repeat(200));
+    let token =
+        format!("{NO_KEYS} HOME=$HOME/none AWS_ROLE_ARN=a AWS_WEB_IDENTITY_TOKEN_FILE={}", "hidden".repeat(200));
     for (scheme, variables) in [
         ("s3", "AWS_ENDPOINT_URL_S3=http://user:hidden@localhost"),
         ("s3", "AWS_ENDPOINT_URL_S3=user:hidden@localhost"),
@@ -249,8 +301,8 @@ fn a_private_ca_is_trusted() {
         ("AWS_CA_BUNDLE=$HOME/ca.pem", Ok("=usual/")),
         ("AWS_CA_BUNDLE=$HOME/ca.pem AWS_PROFILE=role", Ok("=for-colon7/")),
         ("AWS_PROFILE=web", Ok("=for-subject/")),
-        ("AWS_CA_BUNDLE=$HOME/ca.pem AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/token AWS_ROLE_ARN=a", Ok("=for-subject/")),
-        ("AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/none AWS_ROLE_ARN=a", Err("file of a web identity")),
+        (&format!("HOME=$HOME/none AWS_CA_BUNDLE=$HOME/ca.pem {WEB_IDENTITY}"), Ok("=for-subject/")),
+        ("HOME=$HOME/none AWS_WEB_IDENTITY_TOKEN_FILE=$HOME/none AWS_ROLE_ARN=a", Err("file of a web identity")),
     ];
     machine.check("s3", NO_KEYS, &cases);
     machine.check("gs", "GOOGLE_BEARER_TOKEN=a", &[("CLOUDSDK_CORE_CUSTOM_CA_CERTS_FILE=$HOME/ca.pem", Ok(""))]);
