@@ -1,18 +1,19 @@
 //! Makes the destination equal to the source, as far as that destroys no writes of others.
 //!
-//! The first comparison overwrites whatever differs. Any later one changes and deletes only the mirror's own keys,
-//! since clients may have moved to the destination. A key that such a client has written stays. The mirror *holds*, and
-//! copies nothing more, if the source changes that key, or if a restore would take the rest of the clients' data with
-//! it.
+//! The first comparison overwrites whatever differs, and so does each change at the source. Apart from those, a later
+//! comparison changes and deletes only the mirror's own keys, since clients may have moved to the destination. The
+//! mirror *holds*, and copies nothing more, if a restore would take the rest of such clients' data with it.
 
 use std::collections::BTreeSet;
 
 use lockstep_proto::etcdserverpb::RangeRequest;
 use prost::Message;
+use tokio::time::sleep;
 
-use super::Mirror;
 use super::compare::{Kept, Reader, walk};
 use super::side::History;
+use super::{Mirror, PRINT_INTERVAL};
+use crate::client::block_on;
 use crate::commands::difference::WRITE_BYTES;
 use crate::commands::snapshot::failed;
 use crate::commands::undo::shown;
@@ -51,6 +52,8 @@ impl Mirror {
         let (source, copy) =
             (Reader::new(&self.source, revision), Reader::of_copy(&self.destination, self.plan.prunes));
         let (mut batch, mut batch_bytes, mut pruned) = (Vec::new(), 0, 0u64);
+        // Another client may write a key between its comparison and the flush.
+        let mut spared = Vec::new();
         let (mut surplus, mut foreign) = (Kept::default(), Kept::default());
         // A source that the mirror has followed without a doubt cannot have lost its data.
         let is_trusted = !is_first && histories[0] == History::Intact;
@@ -94,15 +97,16 @@ impl Mirror {
                 ));
             }
             if batch.len() == self.plan.ops_max || batch_bytes + change.encoded_len() > WRITE_BYTES {
-                self.flush(&mut batch)?;
+                self.flush_sparing(&mut batch, &mut spared, &mut foreign)?;
                 batch_bytes = 0;
             }
             pruned += u64::from(wanted.is_none());
             batch_bytes += change.encoded_len();
+            spared.extend((!is_new).then(|| change.key.clone()));
             batch.push(change);
             Ok(())
         })?;
-        self.flush(&mut batch)?;
+        self.flush_sparing(&mut batch, &mut spared, &mut foreign)?;
         self.was_wiped = is_wiped == Some(true);
         if self.plan.prunes || pruned > 0 {
             say_error(&format!("keys pruned at the destination: {pruned}"));
@@ -173,6 +177,17 @@ impl Mirror {
             self.hold(&format!("the destination was restored, and another client has written {key} there"));
         }
         Ok(contested)
+    }
+
+    /// Copies nothing more. After an exit, a supervisor would start the mirror again, which overwrites everything.
+    fn hold(&self, why: &str) -> ! {
+        loop {
+            say_error(&format!(
+                "Warning: {why}, so nothing is copied. If clients have moved there, stop the mirror. Otherwise start \
+                 it again without --rev, which overwrites their keys."
+            ));
+            block_on(async { sleep(PRINT_INTERVAL).await });
+        }
     }
 
     /// Whether the source is empty, or lacks nearly all of the copy's keys without a sign that it has deleted them.

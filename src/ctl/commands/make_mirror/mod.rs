@@ -7,7 +7,7 @@
 //! ```text
 //! side     requests to one cluster, and whether it was restored
 //! ledger   which keys at the destination are the mirror's
-//! write    changes only those
+//! write    sends the txns
 //! compare  reads both sides, and prints the difference for `--check`
 //! converge writes the difference
 //! follow   copies the events of the watch
@@ -29,15 +29,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use lockstep_proto::mvccpb::KeyValue;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, interval, interval_at, sleep};
+use tokio::time::{Instant, interval, interval_at};
 
+use self::compare::Kept;
 use self::side::{DENIED, Side};
 use self::write::Unwritten;
 use super::difference::says;
 use super::snapshot::failed;
-use super::undo::shown;
 use crate::client::{Client, Log, block_on, runtime};
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::interrupt::die_of;
@@ -234,29 +235,31 @@ impl Mirror {
         [&self.source, &self.destination].into_iter().find(|side| !side.is_intact())
     }
 
+    /// Writes changes of the source, which overwrite whatever the destination has.
     fn flush(&self, changes: &mut Vec<KeyValue>) -> Result<(), Failure> {
-        match self.destination.write(changes) {
-            Ok(()) => {}
-            Err(Unwritten::Failed(failure)) => return Err(failure),
-            Err(Unwritten::Conflict(kv)) => {
-                self.hold(&format!("another client has written {} at the destination", shown(&kv.key)))
+        self.flush_sparing(changes, &mut Vec::new(), &mut Kept::default())
+    }
+
+    /// Empties both lists. A key in `spared` that another client has written stays, and is added to `foreign`.
+    fn flush_sparing(
+        &self,
+        changes: &mut Vec<KeyValue>,
+        spared: &mut Vec<Bytes>,
+        foreign: &mut Kept,
+    ) -> Result<(), Failure> {
+        while let Err(unwritten) = self.destination.write(changes, spared) {
+            match unwritten {
+                Unwritten::Failed(failure) => return Err(failure),
+                Unwritten::Conflict(kv) => {
+                    changes.retain(|change| change.key != kv.key);
+                    foreign.add(&kv);
+                }
             }
         }
         self.progress.count(changes.len());
         changes.clear();
+        spared.clear();
         Ok(())
-    }
-
-    /// Copies nothing more. After an exit, a supervisor would start the mirror again, which overwrites everything.
-    fn hold(&self, why: &str) -> ! {
-        self.progress.resume_at(0);
-        loop {
-            say_error(&format!(
-                "Warning: {why}, so nothing is copied. If clients have moved there, stop the mirror. Otherwise start \
-                 it again without --rev, which overwrites their keys."
-            ));
-            block_on(async { sleep(PRINT_INTERVAL).await });
-        }
     }
 
     fn publish(&self) {

@@ -1,10 +1,12 @@
-//! Writes to the destination, but never over a key that another client has written since the mirror started.
+//! Writes to the destination.
 //!
-//! Each txn compares the revisions of its keys with the newest one that the mirror has seen. If others have written up
-//! to that revision, the keys are read first. A user who may only write can do neither.
+//! Each txn compares the revisions of its keys with the newest one that the mirror has seen, so that it fails if it
+//! arrives late. If others have written up to that revision, the keys that the caller wants to spare are read first. A
+//! user who may only write can do neither.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use lockstep_host::client::kv;
 use lockstep_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep_proto::etcdserverpb::response_op::Response::ResponseDeleteRange;
@@ -22,7 +24,7 @@ const UNANSWERED_MAX: usize = 16;
 const UNANSWERED_LIMIT: Duration = Duration::from_secs(30 * 60);
 
 pub(super) enum Unwritten {
-    /// Another client has written this key.
+    /// Another client has written this key, which was to be spared.
     Conflict(KeyValue),
     Failed(Failure),
 }
@@ -36,15 +38,15 @@ impl From<Failure> for Unwritten {
 impl Side {
     /// Writes the changes in one txn. A txn that is too large is split, down to the plain put that once wrote a value.
     /// After a restore, nothing is written: the comparison that follows makes up for it.
-    pub(super) fn write(&self, changes: &[KeyValue]) -> Result<(), Unwritten> {
+    pub(super) fn write(&self, changes: &[KeyValue], spared: &[Bytes]) -> Result<(), Unwritten> {
         let Some(last) = changes.last() else { return Ok(()) };
         let (before, failures) = (self.revision(), self.failures.get());
-        let (header, made) = match self.write_guarded(changes) {
+        let (header, made) = match self.write_guarded(changes, spared) {
             Err(Unwritten::Failed(failure)) if says(&failure, TOO_LARGE) && changes.len() > 1 => {
-                return changes.chunks(changes.len().div_ceil(2)).try_for_each(|half| self.write(half));
+                return changes.chunks(changes.len().div_ceil(2)).try_for_each(|half| self.write(half, spared));
             }
             Err(Unwritten::Failed(failure)) if says(&failure, TOO_LARGE) && last.version > 0 => {
-                self.check(changes)?;
+                self.check(changes, spared)?;
                 let put = || self.once(&put_of(last), async |to, put| kv(to).put(put).await);
                 let Some(answer) = self.unless_restored(put)? else { return Ok(()) };
                 (answer.header, Some(last))
@@ -86,10 +88,10 @@ impl Side {
     }
 
     /// `None` after a restore.
-    fn write_guarded(&self, changes: &[KeyValue]) -> Result<Option<TxnResponse>, Unwritten> {
+    fn write_guarded(&self, changes: &[KeyValue], spared: &[Bytes]) -> Result<Option<TxnResponse>, Unwritten> {
         let op = |kv: &KeyValue| RequestOp { request: Some(operation(&kv.key, (kv.version > 0).then_some(kv))) };
         loop {
-            self.check(changes)?;
+            self.check(changes, spared)?;
             let guarded = changes.iter().filter(|_| !self.is_blind.get());
             let compare = guarded.map(|change| unchanged_since(change, self.revision())).collect();
             let request = TxnRequest { compare, success: changes.iter().map(op).collect(), ..Default::default() };
@@ -101,11 +103,13 @@ impl Side {
         }
     }
 
-    /// Fails if a change would destroy what another client has written, up to the revision that this side has seen.
-    fn check(&self, changes: &[KeyValue]) -> Result<(), Unwritten> {
+    /// Fails if a change would destroy what another client has written to a key in `spared`, up to the revision that
+    /// this side has seen.
+    fn check(&self, changes: &[KeyValue], spared: &[Bytes]) -> Result<(), Unwritten> {
         if self.is_blind.get() || self.ledger.borrow().covers(0, self.revision()) {
             return Ok(());
         }
+        let changes = Vec::from_iter(changes.iter().filter(|change| spared.contains(&change.key)));
         let found = match self.read_all(&Vec::from_iter(changes.iter().map(|change| change.key.clone()))) {
             Err(failure) if says(&failure, DENIED) => {
                 self.is_blind.set(true);
@@ -120,7 +124,7 @@ impl Side {
         let conflict = |(change, found): (&KeyValue, Option<KeyValue>)| {
             found.filter(|kv| ledger.is_foreign(kv) && !is_made(change, Some(kv)) && !is_late(kv))
         };
-        changes.iter().zip(found).find_map(conflict).map_or(Ok(()), |kv| Err(Unwritten::Conflict(kv)))
+        changes.into_iter().zip(found).find_map(conflict).map_or(Ok(()), |kv| Err(Unwritten::Conflict(kv)))
     }
 
     fn unless_restored<A>(&self, attempt: impl Fn() -> Result<Option<A>, Failure>) -> Result<Option<A>, Failure> {

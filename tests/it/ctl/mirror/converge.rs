@@ -200,17 +200,17 @@ fn a_restored_destination_catches_up_unless_others_have_changed_its_keys() {
 }
 
 #[test]
-fn the_writes_of_others_stay() {
+fn the_writes_of_others_stay_until_the_source_changes_their_keys() {
     let moved = "start --prune; watched; copy del a; copy put b 2; copy put x 2";
     let kept = "says others may have changed at the destination: 3; put z 1; copy has z; copy holds b=2 x=2 z=1";
     let held = "says nothing is copied; copy holds b=2 c=1 x=2";
     check(&[
         &format!("{moved}; copy compact; copy restart; {kept}"),
         &format!("put c 1; del c; {moved}; restart; {kept}"),
-        &format!("{moved}; put c 1; copy has c; put b 3; put z 1; {held}"),
-        &format!("{moved}; put c 1; copy has c; del b; {held}"),
-        "start; watched; copy put b 2; put b 3; says another client has written b; copy holds a=1 b=2",
-        "start; watched; copy put b 2; put b 2; put b 3; equal",
+        // A change at the source overwrites, as with etcdctl, also if a comparison finds it.
+        &format!("{moved}; put b 3; put z 1; copy has z; copy holds b=3 x=2 z=1"),
+        &format!("{moved}; del b; put z 1; copy has z; copy holds x=2 z=1"),
+        &format!("{moved}; pause; restart; put b 3; put z 1; compact; resume; copy has z; copy holds b=3 x=2 z=1"),
         // A source that was restored, or may have been, does not even take back what the mirror has written.
         &format!("{moved}; put c 1; copy has c; pause; restart; del c; put z 1; compact; resume; {held}"),
         &format!("save; {moved}; put c 1; copy has c; restore; {held}"),
@@ -218,6 +218,16 @@ fn the_writes_of_others_stay() {
         // The mirror's deletion finds no key, so it is no witness.
         &format!("{moved}; del a; copy restart; put z 1; copy has z; restart; put y 1; copy has y; never was restored"),
     ]);
+}
+
+#[test]
+fn a_mirror_goes_on_after_it_has_overlapped_with_another() {
+    let mut sites = Sites::lockstep();
+    sites.run("put a 1; start; equal; watched; pause; put a 2; put a 3");
+    let other = process::start(sites.command(0, "make-mirror @"));
+    sites.run("equal");
+    drop(other);
+    sites.run("resume; put z 1; copy has z; equal");
 }
 
 #[test]
