@@ -2,7 +2,8 @@
 //!
 //! A member sends a snapshot of whatever it has applied. A linearizable read before the request proves that this is
 //! everything. If that read fails, the member is cut off, or the quorum is lost. Only the other members can tell which,
-//! and a recovery needs a snapshot in the second case.
+//! and a recovery needs a snapshot in the second case. A member that knows no leader is not asked for the read, which
+//! would only wait, unless another member seems to be ahead.
 
 use futures_util::future::join_all;
 use lockstep_proto::etcdserverpb::StatusResponse;
@@ -22,7 +23,8 @@ pub(super) enum Freshness {
 pub(super) async fn examine(client: &Client) -> Result<Freshness, String> {
     let settings = Settings { command_timeout: probe::LIMIT, report: |_| {}, ..client.settings.clone() };
     let (url, quiet) = (&settings.endpoints[0], Client::new(&settings, settings.endpoints.clone(), Log::Command)?);
-    let is_confirmed = quiet.probe(quiet.deadline()).await.is_ok();
+    let is_leaderless = probe::status(&settings, url).await.is_ok_and(|status| status.leader == 0);
+    let is_confirmed = !is_leaderless && quiet.probe(quiet.deadline()).await.is_ok();
     let members = match is_confirmed {
         true => Vec::new(),
         false => replicas::list(&quiet, quiet.deadline()).await.map(|(list, _)| list.members).unwrap_or_default(),
@@ -43,7 +45,12 @@ pub(super) async fn examine(client: &Client) -> Result<Freshness, String> {
         Some(format!("the member at {url} may lack acknowledged writes: {other} {lead}. Save the snapshot there"))
     };
     let freshness = if is_confirmed || own.leader != 0 { Freshness::Current } else { Freshness::Unknown };
-    urls.iter().zip(&others).find_map(lead).map_or(Ok(freshness), Err)
+    match urls.iter().zip(&others).find_map(lead) {
+        None => Ok(freshness),
+        // During an election, members differ until the new leader is heard.
+        Some(_) if is_leaderless && quiet.probe(quiet.deadline()).await.is_ok() => Ok(Freshness::Current),
+        Some(why) => Err(why),
+    }
 }
 
 /// What another member of the same cluster has, and `own` lacks.

@@ -74,9 +74,9 @@ pub(super) const PEER_URLS: Flag =
     flag("initial-advertise-peer-urls", Kind::Text, "http://localhost:2380", "this member's peer URLs");
 pub(super) const NAME: Flag = flag("name", Kind::Text, "default", "this member's name");
 pub(super) const KEEP_REVISION: Flag =
-    flag("keep-revision", Kind::Bool, "false", "for drills: skip no revisions, although clients may have seen them");
+    flag("keep-revision", Kind::Bool, "false", "skip no revisions: for drills, or with a bump for 32-bit clients");
 pub(super) const BUMP_REVISION: Flag =
-    flag("bump-revision", Kind::Count, "0", "raise the revision by this number, instead of a safe one");
+    flag("bump-revision", Kind::Count, "0", "raise the revision by at least this number");
 pub(super) const MARK_COMPACTED: Flag = flag(
     "mark-compacted",
     Kind::Bool,
@@ -103,15 +103,15 @@ pub fn save(context: &mut Context) -> Result<(), Failure> {
         log("snapshot/v3_snapshot.go:83", "created temporary db file", &format!(r#","path":{shown}"#));
     }
     let started = Instant::now();
-    // As in etcdctl, the download has a time limit only if the user has set `--command-timeout`. Connecting to the
-    // member always has a time limit.
-    let limit = if context.flags.changed("command-timeout") { client.deadline() } else { never() };
     let endpoint = log_string(endpoint.as_bytes());
     let mut freshness = Freshness::Current;
     let taken = block_on(async {
         if !context.flags.bool("skip-member-check") {
             freshness = examine(&client).await?;
         }
+        // As in etcdctl, the download has a time limit only if the user has set `--command-timeout`. Connecting to
+        // the member always has a time limit.
+        let limit = if context.flags.changed("command-timeout") { client.deadline() } else { never() };
         let stream = client.snapshot_until(client.deadline()).await?;
         log_client("v3/maintenance.go:236", "opened snapshot stream; downloading");
         log("snapshot/v3_snapshot.go:96", "fetching snapshot", &format!(r#","endpoint":{endpoint}"#));
@@ -169,16 +169,23 @@ pub fn status(context: &mut Context) -> Result<(), Failure> {
     context.printer.snapshot_status(&status)
 }
 
-/// For commands that only read a file. A copy of a database has whole pages, and no digest.
+/// For commands that only read a file.
 pub(super) fn check_digest(flags: &Flags, path: &Path) -> Result<(), Failure> {
-    let is_damaged = |file: Snapshot| !file.bytes().is_multiple_of(512) && file.verify(false).is_err();
-    if flags.bool("skip-hash-check") || is_store(path) || !Snapshot::open(path, "open").is_ok_and(is_damaged) {
+    if flags.bool("skip-hash-check") || is_store(path) {
+        return Ok(());
+    }
+    Snapshot::open(path, "open").map_or(Ok(()), |file| check_digest_of(&file))
+}
+
+/// Passes a copy of a database, which has no digest.
+pub(super) fn check_digest_of(file: &Snapshot) -> Result<(), Failure> {
+    if file.is_bare() || file.verify(false).is_ok() {
         return Ok(());
     }
     Err(failed(format!(
         "{} is damaged: its SHA-256 digest is wrong or incomplete, so `snapshot restore` refuses it. Use another copy, \
          or save a new snapshot. --skip-hash-check reads it anyway",
-        path.display()
+        file.path().display()
     )))
 }
 
@@ -260,15 +267,12 @@ pub(super) fn member_request(flags: &Flags, path: &[u8]) -> Request {
     }
 }
 
-/// The value of `--bump-revision`, which is valid only together with `--mark-compacted`, and without `--keep-revision`.
+/// The value of `--bump-revision`, which is valid only together with `--mark-compacted`.
 pub fn bump(flags: &Flags) -> Result<i64, Failure> {
     let bump = flags.int("bump-revision");
     if !(0..=*REVISIONS.end()).contains(&bump) {
         let text = format!("--bump-revision must be from 0 to {}, not {bump}", REVISIONS.end());
         return Err(Failure::new(code::BAD_ARGS, text));
-    }
-    if bump > 0 && flags.bool("keep-revision") {
-        return Err(Failure::new(code::BAD_ARGS, "--keep-revision and --bump-revision exclude each other"));
     }
     if (bump > 0) != flags.bool("mark-compacted") {
         return Err(Failure::new(code::BAD_ARGS, "--mark-compacted required if --revision-bump > 0"));

@@ -5,6 +5,7 @@ use std::fs::{File, TryLockError};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use lockstep_core::interop::bbolt::{self, Db};
 use lockstep_core::interop::etcd::{self, Etcd};
@@ -18,6 +19,7 @@ pub struct Snapshot {
     path: PathBuf,
     file: File,
     bytes: u64,
+    modified: Option<SystemTime>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +37,8 @@ pub enum Error {
     Etcd(#[from] etcd::Error),
     #[error("{} is in use by a running etcd: stop it first", path.display())]
     InUse { path: PathBuf },
+    #[error("{} has changed while it was read: wait until it is complete, or read a copy", path.display())]
+    Changed { path: PathBuf },
 }
 
 impl Snapshot {
@@ -47,9 +51,13 @@ impl Snapshot {
         if !kind.is_file() {
             return Err(Error::NoFile { path: path.to_owned(), detail: "not a regular file" });
         }
-        let file = File::open(path).map_err(failed)?;
-        let bytes = file.metadata().map_err(failed)?.len();
-        Ok(Snapshot { path: path.to_owned(), file, bytes })
+        File::open(path).and_then(|file| Snapshot::of_file(file, path)).map_err(failed)
+    }
+
+    /// A snapshot in a file that is open for reading. `path` is for error texts.
+    pub fn of_file(file: File, path: &Path) -> io::Result<Snapshot> {
+        let metadata = file.metadata()?;
+        Ok(Snapshot { path: path.to_owned(), file, bytes: metadata.len(), modified: metadata.modified().ok() })
     }
 
     pub fn path(&self) -> &Path {
@@ -73,6 +81,22 @@ impl Snapshot {
             snapshot::verify(&self, self.bytes)?;
         }
         Ok(())
+    }
+
+    /// Fails if the file was written since it was opened. Call it after the last read: a digest vouches only for the
+    /// bytes that its own pass has read.
+    pub fn check_unchanged(&self) -> Result<(), Error> {
+        let now =
+            self.file.metadata().map_err(|source| Error::Open { doing: "stat", path: self.path.clone(), source })?;
+        if now.len() != self.bytes || now.modified().ok() != self.modified {
+            return Err(Error::Changed { path: self.path.clone() });
+        }
+        Ok(())
+    }
+
+    /// Whether the file consists of whole pages, like a copy of a database, and so has no digest.
+    pub fn is_bare(&self) -> bool {
+        self.bytes.is_multiple_of(512)
     }
 
     /// The length of the database, without the digest.
