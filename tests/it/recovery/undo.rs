@@ -76,7 +76,14 @@ fn changes_are_shown_and_undone_and_so_is_the_undo() {
         ctl.ok("compaction 7");
         assert_eq!(rows(&ctl.ok("history /a/2"), has_times)[0], "7, put, \"\\x1b[2J\"");
         ctl.fails("undo --prefix /a/ --to-revision 5", "has been compacted; --source");
-        ctl.fails("history --prefix /a/ --from 2 --to 5", "has been compacted");
+        for span in ["--from 2 --to 5", "--from 5", "--to 5"] {
+            ctl.fails(&format!("history --prefix /a/ {span}"), "has been compacted");
+        }
+        ctl.ok("snapshot save compacted.db");
+        ctl.fails("history --prefix /a/ --from 5 --source compacted.db", "has revisions 7 to");
+        for source in ["", "--source compacted.db"] {
+            assert!(ctl.ok(&format!("history --prefix /a/ --from 6 {source}")).starts_with("7, "));
+        }
         ctl.fails("undo --prefix /a/ --to-revision 500", "has not reached revision 500");
         ctl.fails("undo --prefix /a/ --to-time 1h␣ago", "no member knows the revision");
         ctl.fails("undo --prefix= --to-revision 7", "must not be empty");

@@ -174,7 +174,7 @@ impl Drill {
                 ),
                 Ok(plan) => {
                     stages.clear();
-                    let of_restore = archive::plan_restore(&self.bucket, &all, self.timeline, Target::Newest);
+                    let of_restore = archive::plan(&self.bucket, &all, self.timeline, Target::Newest);
                     if !of_restore.is_ok_and(|other| other.timeline == plan.timeline) {
                         say_error(&format!(
                             "Warning: the archive has other histories, too. A restore needs --timeline {number}."

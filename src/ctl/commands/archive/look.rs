@@ -75,10 +75,11 @@ fn list(context: &mut Context) -> Result<(), Failure> {
 fn verify(context: &mut Context) -> Result<(), Failure> {
     let bucket = super::open(&context.flags, super::url(&context.flags, "verify")?)?;
     let mut all = read(context, &bucket)?;
-    let newest = all.iter().max_by_key(|one| one.newest.unix_ms);
-    let unreachable = newest.and_then(verify::unreachable_end);
+    let unreachable = all.iter().max_by_key(|one| one.newest.unix_ms).and_then(verify::unreachable_end);
     if context.flags.bool("newest") {
-        all = Vec::from_iter(newest.map(newest_chain));
+        // A restore that cannot choose asks for --timeline, which may name any.
+        let chosen = archive::newest_timeline(&bucket, &all, None).map_or(&all[..], std::slice::from_ref);
+        all = chosen.iter().map(newest_chain).collect();
     }
     let (mut verified, mut stages) = (Verified::default(), Stages::default());
     for contents in &all {

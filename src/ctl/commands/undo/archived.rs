@@ -9,6 +9,7 @@ use lockstep_core::member::archive::format::{Header, Kind as ObjectKind, Segment
 use lockstep_core::member::archive::replay::{self, Base, Machine};
 use lockstep_core::member::auth::Identity;
 use lockstep_core::member::moments::Moment;
+use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{Read, Revision};
 use lockstep_core::ports::bucket::{self, Bucket, Listed, Object};
 use lockstep_host::archive::Archive;
@@ -85,13 +86,13 @@ impl Archived {
     }
 
     /// Like [`Archived::rebuild`], but begins no later than at the revision `since` if the plan allows that. `take`
-    /// gets the changes in the snapshot, which have no times and users, and then those in the log. Of `key`, it first
-    /// gets the value that the snapshot's last compaction has left.
+    /// gets the changes in the snapshot, which have no times and users, and then those in the log. Before
+    /// those, it gets what `begin` returns for the snapshot.
     pub(super) fn walk(
         &self,
         plan: &Plan,
         since: i64,
-        key: Option<&Bytes>,
+        begin: &dyn Fn(&View) -> Result<Option<Written>, Error>,
         stages: &mut Stages,
         take: &mut dyn FnMut(Written),
     ) -> Result<Replay, Failure> {
@@ -100,11 +101,7 @@ impl Archived {
         let stages = RefCell::new(stages);
         let show = |event: Event<'_>| archive::show(&mut stages.borrow_mut(), event);
         let follow = |store: Replay| {
-            let view = store.applier.view();
-            if let Some(key) = key {
-                past::oldest(&view, key).map_err(store::Error::from)?.into_iter().for_each(&mut *take);
-            }
-            drop(view);
+            begin(&store.applier.view())?.into_iter().for_each(&mut *take);
             let bucket = Dated { bucket: &self.bucket, moments: RefCell::default() };
             let mut observed = Observed { store, next: Revision::default(), moments: &bucket.moments, take };
             observed.pass_on(i64::MAX, None)?;

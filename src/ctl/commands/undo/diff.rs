@@ -15,7 +15,7 @@ use serde_json::json;
 use super::archived::Archived;
 use super::clocks::Clocks;
 use super::listing::Listing;
-use super::past::{self, Written};
+use super::past::{self, End, Written};
 use super::reader::{Reader, SOURCE, Stored, revision_in};
 use super::selection::{PATTERN, PREFIX, Selection};
 use super::span::{self, ARCHIVE, check_order, revision, stretches, target};
@@ -99,10 +99,13 @@ impl Diff<'_> {
                 let (key, range_end, filters) = (key.to_vec(), range_end.to_vec(), vec![FilterType::Noput as i32]);
                 let request =
                     WatchCreateRequest { key, range_end, start_revision: from + 1, filters, ..Default::default() };
-                past::events(&client, request, to, &mut |change| {
+                let end = past::events(&client, request, to, &mut |change| {
                     note(deletions, selection, &change);
                     true
                 })?;
+                if let End::Compacted(_) = end {
+                    return Err(states::compacted(from));
+                }
             }
             Ok(())
         };
@@ -120,7 +123,7 @@ impl Diff<'_> {
         let revision = |store: &Replay| store.applier.view().rev();
         let (old, mut times) = (archive.rebuild(&start, &mut self.stages)?, BTreeMap::new());
         let mut found = Deletions::new();
-        let new = archive.walk(&end, revision(&old), None, &mut self.stages, &mut |change| {
+        let new = archive.walk(&end, revision(&old), &|_| Ok(None), &mut self.stages, &mut |change| {
             note(&mut found, self.selection, &change);
             let unix_ms = change.unix_ms.filter(|_| self.selection.has(&change.kv.key));
             times.extend(unix_ms.map(|unix_ms| (change.kv.mod_revision, unix_ms)));

@@ -15,7 +15,7 @@ use super::archived::Archived;
 use super::clocks::Clocks;
 use super::listing::Listing;
 use super::past::{self, End, Written};
-use super::reader::{Reader, SOURCE, Stored};
+use super::reader::{Reader, SOURCE, Stored, revision_in};
 use super::selection::{PATTERN, PREFIX, Selection};
 use super::span::{self, ARCHIVE, Window};
 use super::{kubernetes, requests, shown, shown_value, states};
@@ -23,6 +23,7 @@ use crate::client::Client;
 use crate::commands::archive::{IDENTITY, INSTANCE, TIMELINE};
 use crate::commands::snapshot::{ANY_DIGEST, failed};
 use crate::flags::{Flags, Kind, flag};
+use crate::offline::{archive, replay};
 use crate::progress::Stages;
 use crate::tree::Command;
 use crate::{Action, Context, Failure, leaf, say_error};
@@ -96,7 +97,8 @@ fn history(context: &mut Context) -> Result<(), Failure> {
 fn in_cluster(client: Client, flags: &Flags, selection: &Selection, list: &mut List) -> Result<(), Failure> {
     let newest = states::revision(&client, selection)?;
     let client = requests::quiet(client);
-    let since = span::revision(&client, flags, "from", newest)?.unwrap_or(0);
+    let from = span::revision(&client, flags, "from", newest)?;
+    let since = from.unwrap_or(0);
     let until = span::revision(&client, flags, "to", newest)?.unwrap_or(newest.max(since));
     span::check_order(since, until)?;
     let mut feeds = Vec::from_iter(selection.ranges().into_iter().map(|(key, end)| Feed {
@@ -112,12 +114,12 @@ fn in_cluster(client: Client, flags: &Flags, selection: &Selection, list: &mut L
                 let text = format!("the history up to revision {compacted} was compacted while it was read");
                 return Err(failed(format!("{text}; the list ends at revision {printed}")));
             }
-            if until < compacted {
-                return Err(states::compacted(until));
+            if from.is_some() || until < compacted {
+                return Err(states::compacted(from.unwrap_or(until)));
             }
             stages.clear();
             say_compacted(compacted);
-            feeds.iter_mut().try_for_each(|feed| feed.begin_at(&client, compacted, (since, until)))?;
+            feeds.iter_mut().try_for_each(|feed| feed.begin_at(&client, compacted))?;
             continue;
         }
         let reached = feeds.iter().map(|feed| feed.reached).min().unwrap_or(until);
@@ -136,7 +138,7 @@ fn in_cluster(client: Client, flags: &Flags, selection: &Selection, list: &mut L
     Ok(())
 }
 
-/// Unlike a restore, a list needs no exact state at its ends. It has what the archive has, and says how far that is.
+/// Unlike a restore, a list needs no exact state at its ends. It goes as far as the archive, and says how far that is.
 fn in_archive(
     archive: &Archived,
     (from, to): (Target, Target),
@@ -154,7 +156,17 @@ fn in_archive(
         let earlier = plan.snapshots.iter().rfind(|snapshot| window.begins_after(snapshot.moment));
         let (base, mut last_ms) = (earlier.unwrap_or(&plan.snapshots[0]).moment, None);
         let mut repeated = known;
-        archive.walk(&plan, base.revision, selection.key.as_ref(), &mut stages, &mut |change| {
+        let begin = |view: &View| {
+            let compacted = view.compact_rev();
+            if known == 0 && window.begins_in_compacted(base, compacted) {
+                return Err(archive::Error::Refused(format!(
+                    "--from has been compacted: timeline {number} has all writes only after revision {compacted}"
+                )));
+            }
+            let oldest = selection.key.as_ref().map(|key| past::oldest(view, key)).transpose();
+            Ok(oldest.map_err(replay::Error::from)?.flatten())
+        };
+        archive.walk(&plan, base.revision, &begin, &mut stages, &mut |change| {
             // A snapshot has no times. It repeats earlier stretches, and the write that a compaction has left.
             let (revision, is_in_snapshot) = (change.kv.mod_revision, change.kv.mod_revision <= base.revision);
             last_ms = change.unix_ms.or(last_ms);
@@ -181,10 +193,13 @@ fn in_snapshot(
     selection: &Selection,
     list: &mut List,
 ) -> Result<(), Failure> {
-    let since = span::in_snapshot(from)?.unwrap_or(0);
-    let until = super::reader::revision_in(view, span::in_snapshot(to)?)?;
+    let from = span::in_snapshot(from)?;
+    let since = from.unwrap_or(0);
+    let until = revision_in(view, span::in_snapshot(to)?)?;
     span::check_order(since, until)?;
     if since + 1 < view.compact_rev() {
+        // This fails for a --from, since writes after it are missing.
+        revision_in(view, from)?;
         say_compacted(view.compact_rev());
     }
     let oldest = selection.key.as_ref().map(|key| past::oldest(view, key)).transpose().map_err(failed)?.flatten();
@@ -218,12 +233,6 @@ impl Feed {
             })?;
             match end {
                 End::Reached(revision) => self.reached = revision,
-                // A restore has skipped the next revisions.
-                End::Compacted(next)
-                    if self.reached > 0 && bytes == 0 && !states::is_compacted(client, selection, self.reached)? =>
-                {
-                    self.reached = (next - 1).max(self.reached + 1);
-                }
                 End::Compacted(revision) => return Ok(Some(revision)),
             }
         }
@@ -231,13 +240,13 @@ impl Feed {
     }
 
     /// Begins again at a compaction. Of a single key, the value that this has left is listed, too.
-    fn begin_at(&mut self, client: &Client, compacted: i64, (since, until): (i64, i64)) -> Result<(), Failure> {
+    fn begin_at(&mut self, client: &Client, compacted: i64) -> Result<(), Failure> {
         self.events.clear();
-        self.reached = (compacted - 1).min(until);
+        self.reached = compacted - 1;
         if self.request.range_end.is_empty() {
             let key = self.request.key.clone().into();
             let oldest = client.range(RangeRequest { key, revision: compacted, ..Default::default() })?.kvs.into_iter();
-            let oldest = oldest.filter(|kv| (since + 1..=self.reached).contains(&kv.mod_revision));
+            let oldest = oldest.filter(|kv| kv.mod_revision < compacted);
             self.events.extend(oldest.map(|kv| Written::new(kv, false)));
         }
         Ok(())

@@ -1,6 +1,9 @@
 //! The one reader of `get`, `du`, `history`, `diff` and `undo`: the cluster, or with `--source` a snapshot or an
 //! archive. These two are loaded into a temporary store, so no server is needed, and values stay on the disk.
 
+use std::fmt::Display;
+use std::thread;
+
 use lockstep_core::interop::store::{self, Everything};
 use lockstep_core::member::archive::catalog::Target;
 use lockstep_core::mvcc::View;
@@ -9,16 +12,14 @@ use lockstep_core::mvcc::read::Read;
 use super::archived::Archived;
 use super::commands::word;
 use crate::client::Client;
-use crate::commands::snapshot::{check_digest, failed, path_of};
+use crate::commands::snapshot::{check_digest_of, failed, path_of};
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::Snapshot;
-use crate::offline::archive::Scratch;
-use crate::offline::archive::draft::with_draft;
+use crate::offline::archive::draft::with_temporary_draft;
 use crate::offline::file::Watched;
-use crate::offline::interrupt::Deferred;
 use crate::offline::replay::Replay;
 use crate::progress::Stages;
-use crate::{Context, Failure, code};
+use crate::{Context, Failure, code, say_error};
 
 pub(crate) const SOURCE: Flag =
     flag("source", Kind::Text, "", "read this snapshot file, of Lockstep or etcd, or this archive (URL or folder)");
@@ -45,10 +46,17 @@ impl Reader {
         if name == "archive-url" || is_archive(place) {
             return Ok(Reader::Stored(Stored::Archive(Box::new(Archived::open(flags, place)?))));
         }
-        let snapshot = open(name, place)?;
-        let store = load(&snapshot, &mut Stages::default());
-        let store = store.map_err(|why| failed(format!("--{name} {}: {why}", word(place))))?;
-        check_digest(flags, &path_of(place))?;
+        let skips_digest = flags.bool("skip-hash-check");
+        let verify = |snapshot: &Snapshot| {
+            if skips_digest {
+                return Ok(());
+            }
+            if snapshot.is_bare() {
+                say_error(&format!("Warning: {} has no digest, so damage in it can go unnoticed.", word(place)));
+            }
+            check_digest_of(snapshot)
+        };
+        let store = load(name, place, verify, &mut Stages::default())?;
         Ok(Reader::Stored(Stored::Snapshot(Box::new(store))))
     }
 }
@@ -95,19 +103,27 @@ pub(super) fn revision_in(view: &View, revision: Option<i64>) -> Result<i64, Fai
     }
 }
 
-/// `name` is that of the flag.
-pub(super) fn open(name: &str, file: &[u8]) -> Result<Snapshot, Failure> {
-    Snapshot::open(&path_of(file), "open").map_err(|why| failed(format!("--{name} {}: {why}", word(file))))
-}
-
-pub(super) fn load(snapshot: &Snapshot, stages: &mut Stages) -> Result<Replay, String> {
-    let _signals = Deferred::begin();
-    let scratch = Scratch::new(&std::env::temp_dir()).map_err(|why| why.to_string())?;
+/// Loads the snapshot that the flag `name` names into a temporary store. Meanwhile, `verify` reads the same open file.
+pub(super) fn load(
+    name: &str,
+    file: &[u8],
+    verify: impl FnOnce(&Snapshot) -> Result<(), Failure> + Send,
+    stages: &mut Stages,
+) -> Result<Replay, Failure> {
+    let unreadable = |why: &dyn Display| failed(format!("--{name} {}: {why}", word(file)));
+    let snapshot = &Snapshot::open(&path_of(file), "open").map_err(|why| unreadable(&why))?;
     let of = snapshot.database_bytes();
     let mut report = |bytes| stages.share("loading", bytes, of);
-    let store = with_draft(&scratch.0, |disk| {
-        store::load(&disk, "db", Watched::new(snapshot, &mut report), of, &mut Everything)?;
-        Ok(Replay::open_written(disk, "db")?)
+    let (loaded, verified) = thread::scope(|scope| {
+        let verifying = scope.spawn(|| verify(snapshot));
+        let loaded = with_temporary_draft(&std::env::temp_dir(), |disk| {
+            store::load(&disk, "db", Watched::new(snapshot, &mut report), of, &mut Everything)?;
+            Ok(Replay::open_written(disk, "db")?)
+        });
+        (loaded, verifying.join().expect("verifying a digest does not panic"))
     });
-    store.map_err(|why| why.to_string())
+    // A change explains any other error.
+    snapshot.check_unchanged().map_err(failed)?;
+    let store = loaded.map_err(|why| unreadable(&why))?;
+    verified.map(|()| store)
 }

@@ -215,10 +215,8 @@ impl<'a> Sources<'a> {
         stages: &mut Stages,
     ) -> Result<Old, Failure> {
         let (name, from) = self.from;
-        let snapshot = reader::open(name, from)?;
         let broken = |why| failed(format!("--{name} {} is not an intact file of `snapshot save` ({why})", word(from)));
-        snapshot.verify(false).map_err(broken)?;
-        let store = reader::load(&snapshot, stages).map_err(failed)?;
+        let store = reader::load(name, from, |snapshot| snapshot.verify(false).map_err(broken), stages)?;
         let view = store.applier.view();
         let revision = reader::revision_in(&view, revision)?;
         // A snapshot has no cluster ID.

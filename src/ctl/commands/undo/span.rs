@@ -11,6 +11,7 @@ use super::clocks;
 use crate::client::Client;
 use crate::commands::snapshot::failed;
 use crate::flags::{Flag, Flags, Kind, flag};
+use crate::offline::archive::newest_timeline;
 use crate::{Failure, code, say_error};
 
 pub(super) const ARCHIVE: Flag = flag("archive-url", Kind::Text, "", "the same as --source, for an archive");
@@ -41,6 +42,17 @@ impl Window {
         compare(moment.revision, moment.unix_ms, self.from).is_some_and(Ordering::is_le)
     }
 
+    /// Whether a store of this moment lacks writes after `--from`, because it is compacted at this revision.
+    pub(super) fn begins_in_compacted(&self, moment: Moment, compacted: i64) -> bool {
+        let since = match self.from {
+            Target::Revision(revision) => revision,
+            // A store has no times, so any of its writes may be in the window.
+            Target::Time { .. } if !self.begins_after(moment) => 1,
+            _ => return false,
+        };
+        since < compacted - 1
+    }
+
     /// The stretches that touch this window, the oldest first. Without `--from`, only those of one timeline.
     pub(super) fn stretches<'a>(&self, archive: &'a Archived) -> Result<Vec<(&'a Contents, &'a Stretch)>, Failure> {
         let named = archive.timelines.iter().filter(|one| archive.named.is_none_or(|it| it == one.timeline.number));
@@ -55,11 +67,14 @@ impl Window {
             is_complete |= self.ends_before(stretch.to.revision + 1, stretch.to.unix_ms);
             is_needed && !is_needless
         });
-        let Some(newest) = found.last().map(|(one, _)| one.timeline.number) else {
+        let mut timelines = Vec::from_iter(found.iter().map(|(one, _)| Contents::clone(one)));
+        timelines.dedup();
+        if timelines.is_empty() {
             return Err(failed("the archive has nothing between --from and --to; `archive status` shows what it has"));
-        };
-        if self.from == Target::Newest && found[0].0.timeline.number != newest {
-            found.retain(|(one, _)| one.timeline.number == newest);
+        }
+        if self.from == Target::Newest && timelines.len() > 1 {
+            let newest = newest_timeline(archive.bucket(), &timelines, None).map_err(failed)?.timeline;
+            found.retain(|(one, _)| one.timeline == newest);
             say_error("The archive has older timelines, too. To list them, give --from or --timeline.");
         }
         Ok(found)

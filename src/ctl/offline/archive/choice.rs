@@ -39,7 +39,39 @@ pub(crate) fn contents(bucket: &dyn Bucket, named: Option<u64>) -> Result<Vec<Co
     Ok(all)
 }
 
+/// How to reach a target, for each command that reads a state. The newest state must have all known writes.
 pub(crate) fn plan(bucket: &dyn Bucket, all: &[Contents], named: Option<u64>, target: Target) -> Result<Plan, Error> {
+    let (chosen, exact) = choose(bucket, all, named, target)?;
+    if let Some(last) = chosen.stretches.last().filter(|_| target == Target::Newest) {
+        // What the damaged object holds is not known, so it may be part of the target.
+        if let Some(source) = chosen.damage.clone() {
+            return Err(Error::Broken { source, revision: last.to.revision });
+        }
+        if chosen.newest.index > last.last_index {
+            let why =
+                format!(": the cluster had reached revision {}, but a gap lies before that", chosen.newest.revision);
+            return Err(refused(all, target, &why, Some((chosen, last.to))));
+        }
+    }
+    chosen.plan(bucket, exact)?.ok_or_else(|| outside(all, std::slice::from_ref(chosen), target))
+}
+
+/// The timeline in which [`plan`] looks for the newest state, for commands that can do without its last writes.
+pub(crate) fn newest_timeline<'a>(
+    bucket: &dyn Bucket,
+    all: &'a [Contents],
+    named: Option<u64>,
+) -> Result<&'a Contents, Error> {
+    Ok(choose(bucket, all, named, Target::Newest)?.0)
+}
+
+/// The timeline that a target means, and the target with a time replaced by its entry.
+fn choose<'a>(
+    bucket: &dyn Bucket,
+    all: &'a [Contents],
+    named: Option<u64>,
+    target: Target,
+) -> Result<(&'a Contents, Target), Error> {
     let named = all.iter().find(|one| Some(one.timeline.number) == named);
     let among = named.map_or(all, std::slice::from_ref);
     let (chosen, exact) = match target {
@@ -50,55 +82,29 @@ pub(crate) fn plan(bucket: &dyn Bucket, all: &[Contents], named: Option<u64>, ta
             Err(Refusal::Ambiguous(rivals)) => return Err(ambiguous(all, &rivals, target)),
         },
     };
-    if let Some(last) = chosen.stretches.last().filter(|_| target == Target::Newest) {
-        // What the damaged object holds is not known, so it may be part of the target.
-        if let Some(source) = chosen.damage.clone() {
-            return Err(Error::Broken { source, revision: last.to.revision });
-        }
-        let is_later = |one: &&Contents| one.timeline != chosen.timeline && one.newest.unix_ms > chosen.newest.unix_ms;
-        if let Some(later) = among.iter().rfind(is_later) {
-            let why =
-                format!(": timeline {} has later entries, but no complete snapshot for them", later.timeline.number);
-            return Err(refused(all, target, &why, Some((chosen, last.to))));
-        }
+    let is_later = |one: &&Contents| one.timeline != chosen.timeline && one.newest.unix_ms > chosen.newest.unix_ms;
+    if let Some(later) = among.iter().rfind(is_later).filter(|_| target == Target::Newest) {
+        let why = format!(": timeline {} has later entries, but no complete snapshot for them", later.timeline.number);
+        return Err(refused(all, target, &why, chosen.stretches.last().map(|last| (chosen, last.to))));
     }
-    chosen.plan(bucket, exact)?.ok_or_else(|| outside(all, among, target))
-}
-
-/// Like [`plan`], for a restore that has no other evidence of which data is wanted. It also refuses a newest state
-/// that lacks known writes, and a timeline that may be a rehearsal.
-pub(crate) fn plan_restore(
-    bucket: &dyn Bucket,
-    all: &[Contents],
-    named: Option<u64>,
-    target: Target,
-) -> Result<Plan, Error> {
-    let plan = plan(bucket, all, named, target)?;
-    let chosen = all.iter().find(|one| one.timeline == plan.timeline).expect("a plan is of one of the timelines");
-    let is_guess = named.is_none() && matches!(target, Target::Newest | Target::Time { .. });
-    if let Some(former) = may_have_run_on(all, chosen).filter(|_| is_guess) {
+    let is_guess = matches!(target, Target::Newest | Target::Time { .. });
+    if let Some(former) = may_have_run_on(among, chosen).filter(|_| is_guess) {
         let (new, former) = (chosen.timeline.number, former.timeline.number);
         return Err(Error::Refused(format!(
-            "timeline {new} began within about a minute of the last entry of timeline {former}, whose cluster may only \
+            "timeline {new} ends within about a minute of the last entry of timeline {former}, whose cluster may only \
              have been quiet. If timeline {new} is of a rehearsal, give --timeline {former}. If clients have used it, \
              give --timeline {new}. The archive has:{}",
             describe(all)
         )));
     }
-    match chosen.stretches.last().filter(|last| target == Target::Newest && chosen.newest.index > last.last_index) {
-        None => Ok(plan),
-        Some(last) => {
-            let why =
-                format!(": the cluster had reached revision {}, but a gap lies before that", chosen.newest.revision);
-            Err(refused(all, target, &why, Some((chosen, last.to))))
-        }
-    }
+    Ok((chosen, exact))
 }
 
-/// A timeline that ends so shortly before the chosen one that its cluster may have outlived the beginning of that one.
+/// An earlier timeline whose cluster may have outlived the chosen one, which would then be of a rehearsal.
 fn may_have_run_on<'a>(all: &'a [Contents], chosen: &Contents) -> Option<&'a Contents> {
     let begin_ms = chosen.stretches.first()?.from().unix_ms;
-    let is_close = |one: &&Contents| one.timeline != chosen.timeline && one.newest.unix_ms + QUIET_MS > begin_ms;
+    let is_close =
+        |one: &&Contents| one.timeline != chosen.timeline && one.newest.unix_ms + QUIET_MS >= chosen.newest.unix_ms;
     // A time in an earlier timeline is not made doubtful by those that follow it.
     let is_former = |one: &&Contents| one.stretches.first().is_some_and(|first| first.from().unix_ms <= begin_ms);
     all.iter().filter(is_former).rfind(is_close)
@@ -199,4 +205,27 @@ pub(crate) fn describe(all: &[Contents]) -> String {
         text.extend(damage.iter().map(|damage| format!("\n  {damage}")));
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use lockstep_core::member::archive::catalog::Stretch;
+    use lockstep_core::member::archive::format::Snapshot;
+
+    use super::*;
+
+    fn timeline(number: u64, from_s: u64, to_s: u64) -> Contents {
+        let [moment, to] = [from_s, to_s].map(|seconds| Moment { unix_ms: seconds * 1_000, ..Moment::default() });
+        let stretches = vec![Stretch { snapshots: vec![Snapshot { moment, log_from: 1 }], to, last_index: 0 }];
+        Contents { timeline: Timeline { number, ..Timeline::default() }, stretches, newest: to, damage: None }
+    }
+
+    #[test]
+    fn the_doubt_ends_once_the_former_cluster_would_have_written() {
+        for (from_s, to_s, is_in_doubt) in [(105, 106, true), (105, 170, true), (105, 171, false), (171, 171, false)] {
+            let all = [timeline(1, 0, 100), timeline(2, from_s, to_s)];
+            assert_eq!(may_have_run_on(&all, &all[1]).is_some(), is_in_doubt, "from {from_s} to {to_s}");
+            assert_eq!(may_have_run_on(&all, &all[0]), None);
+        }
+    }
 }

@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use lockstep_core::ports::disk::{Disk, DiskFile, Open};
 
 use super::Error;
+use super::unnamed::UnnamedDisk;
 use crate::offline::directory::real_disk;
 use crate::offline::file::reason;
 use crate::offline::interrupt;
@@ -24,8 +25,24 @@ struct Draft<T> {
 
 /// Runs `work` on the folder `root`. Nothing that it writes is durable afterwards.
 pub(crate) fn with_draft<T>(root: &Path, work: impl FnOnce(Arc<dyn Disk>) -> Result<T, Error>) -> Result<T, Error> {
+    on_disk(real_disk(root)?, root, work)
+}
+
+/// Like [`with_draft`], but the files get no names in `folder`. Each lasts as long as it is open.
+pub(crate) fn with_temporary_draft<T>(
+    folder: &Path,
+    work: impl FnOnce(Arc<dyn Disk>) -> Result<T, Error>,
+) -> Result<T, Error> {
+    on_disk(Arc::new(UnnamedDisk::new(folder)), folder, work)
+}
+
+fn on_disk<T>(
+    real: Arc<dyn Disk>,
+    root: &Path,
+    work: impl FnOnce(Arc<dyn Disk>) -> Result<T, Error>,
+) -> Result<T, Error> {
     let failure = Arc::new(OnceLock::new());
-    let done = work(Arc::new(Draft { real: real_disk(root)?, failure: failure.clone() }));
+    let done = work(Arc::new(Draft { real, failure: failure.clone() }));
     let Some(why) = failure.get() else { return done };
     let advice = "this needs a sound disk with space for twice the store";
     Err(Error::Refused(format!("writing to {}: {why}; {advice}", root.display())))

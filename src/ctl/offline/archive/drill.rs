@@ -9,8 +9,8 @@ use lockstep_core::mvcc::{HashKv, Pass};
 use lockstep_core::ports::bucket::Bucket;
 use lockstep_proto::raftpb::Entry;
 
-use super::draft::with_draft;
-use super::{Error, Event, Following, Rebuilding, Scratch};
+use super::draft::with_temporary_draft;
+use super::{Error, Event, Following, Rebuilding};
 use crate::offline;
 
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Machine for Hashing<'_> {
     }
 }
 
-/// Works in a temporary folder in `above`. No snapshot of the plan may be newer than the state of `wanted`.
+/// Works in temporary files in `above`. No snapshot of the plan may be newer than the state of `wanted`.
 pub(crate) fn rebuild(
     bucket: &dyn Bucket,
     plan: &Plan,
@@ -69,11 +69,8 @@ pub(crate) fn rebuild(
     above: &Path,
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<Drilled, Error> {
-    let scratch = Scratch::new(above)?;
-    with_draft(&scratch.0.clone(), |disk| {
-        let Rebuilding { base, mut replay, .. } = Rebuilding::load(bucket, plan, (disk, &scratch.0), say)?;
-        // The store is open, so even a kill leaves nothing behind from here on.
-        drop(scratch);
+    with_temporary_draft(above, |disk| {
+        let Rebuilding { base, mut replay, .. } = Rebuilding::load(bucket, plan, (disk, above), say)?;
         let mut hashing = Hashing { store: Following(&mut replay), wanted, found: None };
         hashing.hash_if_due()?;
         let (from, last) = (base.snapshot.moment.index, plan.last_index);

@@ -5,6 +5,7 @@
 //! draft    the disk on which that store is built
 //! drill    hashes that store at a state of the running cluster
 //! restore  makes a data directory or a snapshot file of that store
+//! unnamed  temporary files that no kill leaves behind
 //! verify   reads every object that a restore could need
 //! ```
 
@@ -12,9 +13,10 @@ mod choice;
 pub(crate) mod draft;
 pub(crate) mod drill;
 pub(crate) mod restore;
+mod unnamed;
 pub(crate) mod verify;
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,13 +31,11 @@ use lockstep_core::ports::disk::Disk;
 use lockstep_host::text::time;
 use lockstep_proto::raftpb::Entry;
 
-pub(crate) use self::choice::{QUIET_MS, contents, describe, plan, plan_restore};
+pub(crate) use self::choice::{QUIET_MS, contents, describe, newest_timeline, plan};
 use super::directory::{self, STORE};
 use super::file::{self, Snapshot, Watched, reason};
 use super::replay::Replay;
 use crate::offline::interrupt;
-
-const DOWNLOAD: &str = "snap/download";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -96,7 +96,7 @@ impl Drop for Scratch {
     }
 }
 
-/// Rebuilds the store of a plan in a temporary folder in `above`, and passes it to `then`.
+/// Rebuilds the store of a plan in temporary files in `above`, and passes it to `then`.
 pub(crate) fn rebuild_temporarily<T>(
     bucket: &dyn Bucket,
     plan: &Plan,
@@ -104,13 +104,7 @@ pub(crate) fn rebuild_temporarily<T>(
     say: &mut dyn FnMut(Event<'_>),
     then: impl FnOnce(Replay) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let scratch = Scratch::new(above)?;
-    draft::with_draft(&scratch.0.clone(), |disk| {
-        let rebuilding = Rebuilding::load(bucket, plan, (disk, &scratch.0), say)?;
-        // The store is open, so even a kill leaves nothing behind from here on.
-        drop(scratch);
-        then(rebuilding.finish(say)?)
-    })
+    draft::with_temporary_draft(above, |disk| then(Rebuilding::load(bucket, plan, (disk, above), say)?.finish(say)?))
 }
 
 impl<'a> Rebuilding<'a> {
@@ -121,15 +115,12 @@ impl<'a> Rebuilding<'a> {
         (disk, root): (Arc<dyn Disk>, &Path),
         say: &mut dyn FnMut(Event<'_>),
     ) -> Result<Self, Error> {
-        let path = root.join(DOWNLOAD);
         disk.create_dir_all("snap").map_err(|error| failed("creating a folder in", root, &error))?;
         let mut older = plan.snapshots.clone();
-        let base = loop {
+        let (base, snapshot) = loop {
             let snapshot = older.pop().expect("a plan has a snapshot");
-            let downloaded = Base::open(bucket, plan.timeline, snapshot).map_err(Error::from).and_then(|base| {
-                download(bucket, base, &path, say)?;
-                Ok(base)
-            });
+            let opened = Base::open(bucket, plan.timeline, snapshot).map_err(Error::from);
+            let downloaded = opened.and_then(|base| Ok((base, download(bucket, base, root, say)?)));
             match downloaded {
                 Err(Error::Bucket(error)) if error.is_damage() && older.is_empty() => {
                     let text = format!(
@@ -143,8 +134,6 @@ impl<'a> Rebuilding<'a> {
                 downloaded => break downloaded?,
             }
         };
-        let snapshot = Snapshot::open(&path, "open")?;
-        fs::remove_file(&path).map_err(|error| failed("removing", &path, &error))?;
         let of = snapshot.database_bytes();
         let mut report = |bytes| say(Event::Loading { bytes, of });
         store::load(&disk, STORE, Watched::new(&snapshot, &mut report), of, &mut Everything)?;
@@ -186,17 +175,18 @@ impl Machine for Following<'_> {
     }
 }
 
-fn download(bucket: &dyn Bucket, base: Base, path: &Path, say: &mut dyn FnMut(Event<'_>)) -> Result<(), Error> {
-    let mut file = File::create(path).map_err(|error| failed("creating", path, &error))?;
+fn download(bucket: &dyn Bucket, base: Base, folder: &Path, say: &mut dyn FnMut(Event<'_>)) -> Result<Snapshot, Error> {
+    let unwritten = |error| failed("writing to", folder, &error);
+    let mut file = unnamed::unnamed_file(folder).map_err(unwritten)?;
     let mut bytes = 0;
     for part in base.parts(bucket) {
         let (name, body) = part?;
         let body = body.ok_or_else(|| replay::encrypted(&name))?;
-        file.write_all(&body).and(interrupt::check()).map_err(|error| failed("writing", path, &error))?;
+        file.write_all(&body).and(interrupt::check()).map_err(unwritten)?;
         bytes += body.len() as u64;
         say(Event::Downloading { bytes, of: base.bytes });
     }
-    Ok(())
+    Snapshot::of_file(file, folder).map_err(unwritten)
 }
 
 fn advised(error: &bucket::Error) -> String {

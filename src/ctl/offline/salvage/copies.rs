@@ -28,7 +28,7 @@ pub(super) fn of_backup(path: &Path, folders: &mut Folders<'_>) -> Result<State,
     Ok(State { replay: Replay::open_written(disk, STORE)?, sources: vec!["backup"], _folder: Box::new(scratch) })
 }
 
-/// The newest state of the archive, or the last one before a damaged object.
+/// The newest state of the archive, or the last one before a damaged object or a gap.
 pub(super) fn of_archive(
     bucket: &dyn Bucket,
     named: Option<u64>,
@@ -37,7 +37,7 @@ pub(super) fn of_archive(
     notes: &mut Vec<String>,
 ) -> Result<(State, Known), Error> {
     let mut all = archive::contents(bucket, named)?;
-    let mut known = Known { revision: archive::restore::seen(&all), index: 0 };
+    let revision = archive::restore::seen(&all);
     if let Some(id) = damaged.log.metadata.map(|owner| owner.cluster_id) {
         let timelines = archive::describe(&all);
         all.retain(|one| one.timeline.cluster_id == id && named.is_none_or(|named| named == one.timeline.number));
@@ -46,7 +46,11 @@ pub(super) fn of_archive(
             return Err(Error::Unusable(text));
         }
     }
-    let mut target = Target::Newest;
+    let chosen = archive::newest_timeline(bucket, &all, named)?;
+    // A damaged last object has at least one more entry.
+    let known = Known { revision, index: chosen.newest.index + u64::from(chosen.damage.is_some()) };
+    let intact_end = chosen.stretches.last().filter(|_| chosen.damage.is_none());
+    let mut target = intact_end.map_or(Target::Newest, |last| Target::Index(last.last_index));
     loop {
         let (scratch, disk) = folders.make()?;
         let mut say = |event: Event<'_>| match event {
@@ -55,14 +59,10 @@ pub(super) fn of_archive(
             Event::Applying { entries, of } => (folders.show)("applying the archive's log", entries, of),
             Event::Note(note) => notes.push(note.to_owned()),
         };
-        let rebuilt = archive::plan(bucket, &all, named, target).and_then(|plan| {
-            let chosen = all.iter().find(|one| one.timeline == plan.timeline);
-            // A damaged last object has at least one more entry.
-            known.index = chosen.map_or(0, |one| one.newest.index + u64::from(one.damage.is_some()));
-            Rebuilding::load(bucket, &plan, (disk, scratch.0.as_path()), &mut say)?.finish(&mut say)
-        });
+        let rebuilt = archive::plan(bucket, &all, Some(chosen.timeline.number), target)
+            .and_then(|plan| Rebuilding::load(bucket, &plan, (disk, scratch.0.as_path()), &mut say)?.finish(&mut say));
         match rebuilt {
-            Err(archive::Error::Broken { source, revision }) if target == Target::Newest => {
+            Err(archive::Error::Broken { source, revision }) if !matches!(target, Target::Revision(_)) => {
                 notes.push(format!("Warning: {source}. The archive is used up to revision {revision}."));
                 target = Target::Revision(revision);
             }

@@ -196,13 +196,26 @@ fn a_timeline_that_may_be_a_rehearsal_must_be_named() {
     archived.lose_all();
     archived.restore("");
     archived.archive_value("rehearsal");
-    let (is_in_time, in_rehearsal) = (time::unix_ms() < ended_ms + 60_000, now());
+    let in_rehearsal = now();
     archived.archive_value("rehearsal");
+    archived.lose_all();
+    let is_in_time = time::unix_ms() < ended_ms + 60_000;
     for target in [String::new(), format!("--to-time {in_rehearsal}")].iter().filter(|_| is_in_time) {
         archived.ctl.fails(&archived.trial(target), "give --timeline 1");
     }
+    let reading = |command: &str| format!("{command} --source {}", archived.url);
+    for command in ["get a", "du", "history a", "diff --prefix a --from 2"].iter().filter(|_| is_in_time) {
+        archived.ctl.fails(&reading(command), "give --timeline 1");
+    }
+    assert_eq!(archived.ctl.ok(&reading("get a --timeline 1")), "a\nproduction\n");
     for flags in ["--timeline 1", "--timeline 2", &format!("--to-time {in_production}")] {
         archived.ctl.ok(&archived.trial(flags));
+    }
+    let verify = format!("archive verify {} --newest", archived.url);
+    archived.ctl.ok(&verify);
+    if is_in_time {
+        remove(&archived.files("000001/parts")[0]);
+        archived.ctl.fails(&verify, "is missing");
     }
 }
 

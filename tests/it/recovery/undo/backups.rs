@@ -1,6 +1,7 @@
 //! `--source`: a snapshot or an archive is read like the cluster.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 
 use lockstep::proto::etcdserverpb::request_op::Request;
 use lockstep::proto::etcdserverpb::{RequestOp, TxnRequest};
@@ -11,6 +12,7 @@ use super::{rows, run_all};
 use crate::util::cluster::{Cluster, Kind};
 use crate::util::ctl::Ctl;
 use crate::util::oracle::Etcd;
+use crate::util::process;
 use crate::util::request::put;
 use crate::util::wait::eventually;
 
@@ -118,10 +120,68 @@ fn a_list_goes_on_after_a_restore_and_may_reach_beyond_the_archive() {
     eventually("all writes are listed", || values("--from 1") == "kept abandoned new");
     assert_eq!(values(&format!("--from 1h␣ago --to {}", crate::recovery::archive::now())), "kept abandoned new");
     assert_eq!(
-        [values("--from 2 --to 3"), values("--timeline 1"), values("")],
+        [values("--from 2 --to 3"), values("--timeline 1"), values("--timeline 2")],
         ["abandoned", "kept abandoned", "kept new"]
     );
     ctl.fails("history /k --source archive --from 2h␣ago --to 1h␣ago", "has nothing between");
+    // Revision 2 is the last before the skip.
+    ctl.ok("del /k");
+    assert_eq!(rows(&ctl.ok("diff --prefix / --from 2"), true), [format!("{}, deleted, /k", ctl.revision())]);
+    assert_eq!(ctl.ok("history /k --from 2").lines().count(), 2);
+}
+
+#[test]
+fn a_list_does_not_begin_before_the_history_of_an_archive() {
+    let mut cluster = Cluster::lockstep(1, &["--archive-interval=50ms"]);
+    let (ctl, url) = (Ctl::of(&cluster), format!("file://{}/archive", cluster.dir().display()));
+    run_all(&ctl, &["put /k 2", "put /k 3", "put /k 4", "compaction 4"]);
+    cluster.members[0].terminate();
+    cluster.members[0].add_flags(&["--archive-url", &url]);
+    cluster.members[0].restart();
+    let history = |from: &str| format!("history /k {from} --source {url}");
+    eventually("the archive", || ctl.attempt(&history("")));
+    assert_eq!(rows(&ctl.ok(&history("--from 3")), false), ["4, -, put, /k, 4"]);
+    for from in ["--from 2", "--from 1h␣ago"] {
+        ctl.fails(&history(from), "has been compacted");
+    }
+}
+
+#[test]
+fn a_reader_notices_a_change_of_its_file_and_leaves_no_copy() {
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
+    let scratch = tempfile::tempdir().expect("a folder");
+    let ctl = Ctl::of(&cluster).with("TMPDIR", &scratch.path().to_string_lossy());
+    (0..8).for_each(|number| cluster.set(0, format!("/k{number}"), "v".repeat(1 << 20)));
+    ctl.ok("snapshot save old.db");
+    let get = "get /k --source old.db";
+    // `meanwhile` runs during the load. If the reader was faster, it is started again.
+    let interrupt = |meanwhile: &dyn Fn(&mut process::Process) -> bool| {
+        eventually("the reader is caught", || {
+            let mut reader = process::start(ctl.command(get));
+            let files = format!("/proc/{}/fd", reader.pid());
+            let is_copy = |file: fs::DirEntry| {
+                fs::read_link(file.path()).is_ok_and(|path| path.starts_with(scratch.path()))
+                    && fs::metadata(file.path()).is_ok_and(|file| file.is_file() && file.len() > 0)
+            };
+            while !fs::read_dir(&files).into_iter().flatten().flatten().any(is_copy) {
+                if reader.exit_status().is_some() {
+                    return false;
+                }
+            }
+            meanwhile(&mut reader)
+        });
+    };
+    interrupt(&|reader| {
+        reader.signal(libc::SIGKILL);
+        reader.wait_end().code().is_none()
+    });
+    assert_eq!(fs::read_dir(scratch.path()).expect("a folder").count(), 0);
+    let file = fs::File::options().write(true).open(cluster.dir().join("old.db")).expect("the snapshot");
+    interrupt(&|reader| {
+        // This byte is zero already, so the digest stays right.
+        file.write_all_at(&[0], 0).expect("a write");
+        reader.wait_end().code() == Some(1) && reader.log().contains("has changed while it was read")
+    });
 }
 
 #[test]
