@@ -54,7 +54,7 @@ endef
 .DEFAULT_GOAL := help
 # The targets share files, and cargo uses all cores anyway.
 .NOTPARALLEL:
-.PHONY: help run debug-programs build quick lint test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-kubernetes conformance-applications conformance-restore test-monitoring test-power fmt docs bench bench-breadth bench-control-plane bench-kubernetes bench-ageing bench-large bench-neighbours bench-replicas bench-sweep bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-check sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-crates test-helm check-macos proto fuzz fuzz-check audit clean
+.PHONY: help run debug-programs build quick lint test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-procedures conformance-kubernetes conformance-applications conformance-restore test-monitoring test-power fmt docs bench bench-breadth bench-control-plane bench-kubernetes bench-ageing bench-large bench-neighbours bench-replicas bench-sweep bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-check sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-crates test-helm check-macos proto fuzz fuzz-check audit clean
 
 help:
 	@awk -F ':.*## ' '/^##@ / { printf "%s%s:\n", gap, substr($$0, 5); gap = "\n" } \
@@ -155,6 +155,9 @@ conformance-etcd: debug-programs ## run a selection of etcd's own test suite, ab
 
 conformance-full: ## run all of etcd's own test suite, about 7 minutes (ARGS="--only 'TestLease*'")
 	$(MAKE) conformance-etcd ARGS="--all $(ARGS)"
+
+conformance-procedures: debug-programs ## run the recovery procedures of kubeadm, OpenShift and others (ARGS="--twice --pairs 40 --etcd")
+	python3 tests/conformance/procedures/run.py --programs $(BUILT)/debug $(ARGS)
 
 # Not a part of CI: the first run builds the programs of Kubernetes, which takes about ten minutes and needs Go.
 conformance-kubernetes: ## run a real control plane of Kubernetes on lockstepd, with certificates

@@ -1,9 +1,8 @@
 //! Tests of membership changes in running clusters: which changes are allowed, which error a refused change returns,
 //! and that no data is lost.
 //!
-//! Responses and errors are compared with a real etcd, call by call. Clusters of real processes grow, shrink,
-//! replace a member, and are reduced to one member with `--force-new-cluster`. Every acknowledged write must still
-//! be there at the end.
+//! Responses and errors are compared with a real etcd, call by call. Clusters of real processes grow and shrink, and
+//! every acknowledged write must still be there at the end.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -313,36 +312,6 @@ fn the_first_message_of_a_new_member_is_accepted() {
 }
 
 #[test]
-fn a_dead_member_is_replaced_under_its_old_urls() {
-    let mut cluster = Cluster::lockstep(3, &[]);
-    cluster.set(0, "ka", "v");
-    let id = cluster.member_id(2);
-    cluster.members[2].kill();
-    std::fs::remove_dir_all(&cluster.members[2].data_dir).expect("the directory goes");
-    cluster.set(0, "kb", "v");
-
-    // The member must not start with its old id, because it has lost its vote and its log.
-    let args = cluster.members[2].args_mut();
-    args.push("--initial-cluster-state=existing".to_owned());
-    cluster.members[2].spawn();
-    assert!(!cluster.members[2].wait_end().success());
-    assert!(cluster.members[2].log().contains("has already been bootstrapped"), "{}", cluster.members[2].log());
-
-    let peer_ur_ls = vec![cluster.members[2].peer_url()];
-    let removed = eventually("remove", || cluster.client(0).member_remove(MemberRemoveRequest { id }));
-    assert_eq!(removed.members.len(), 2);
-    let request = MemberAddRequest { peer_ur_ls, is_learner: false };
-    // The request is refused until the other two members have been connected for five seconds.
-    let added = eventually("add", || cluster.client(0).member_add(request.clone()));
-    assert_ne!(added.member.expect("a member").id, id);
-    cluster.members[2].spawn();
-    cluster.members[2].wait_ready();
-    cluster.set(0, "kc", "v");
-    cluster.members[1].kill();
-    assert_all_there(&cluster, 2, &["ka", "kb", "kc"].map(str::to_owned));
-}
-
-#[test]
 fn a_learner_serves_little_and_is_promoted() {
     let mut cluster = Cluster::lockstep(1, &[GROWING, &[STEADY]].concat());
     let put = PutRequest { key: "a".into(), value: "1".into(), ..Default::default() };
@@ -470,39 +439,6 @@ fn leadership_is_moved_on_demand() {
 }
 
 #[test]
-fn force_new_cluster_keeps_one_member_with_its_data() {
-    let mut cluster = Cluster::lockstep(3, &[]);
-    let keys: Vec<String> = (0..50).map(|n| format!("k{n}")).collect();
-    for key in &keys {
-        let put = PutRequest { key: key.clone().into(), value: "v".into(), ..Default::default() };
-        eventually(key, || cluster.client(0).put(put.clone()));
-    }
-    let id = cluster.member_id(1);
-    // A member that is forced into a new cluster keeps only its own data. So this member must have all keys before
-    // the others are killed.
-    assert_all_there(&cluster, 1, &keys);
-    for member in &mut cluster.members {
-        member.kill();
-    }
-    let plain = cluster.members[1].args_mut().len();
-    cluster.members[1].add_flags(&["--force-new-cluster"]);
-    cluster.members[1].spawn();
-    cluster.members[1].wait_ready();
-    let list = cluster.client(1).member_list(MemberListRequest { linearizable: true }).expect("a list").members;
-    assert_eq!(list.iter().map(|m| m.id).collect::<Vec<_>>(), [id]);
-    assert_all_there(&cluster, 1, &keys);
-    // The member starts again with the flag, and then without it.
-    cluster.members[1].restart();
-    cluster.members[1].args_mut().truncate(plain);
-    cluster.members[1].restart();
-    assert_all_there(&cluster, 1, &keys);
-    // The other members were removed from the cluster, and notice that when they start.
-    cluster.members[0].spawn();
-    assert!(cluster.members[0].wait_end().success());
-    assert!(cluster.members[0].log().contains("permanently removed"), "{}", cluster.members[0].log());
-}
-
-#[test]
 fn a_member_with_wrong_flags_does_not_join() {
     for kind in [Kind::Lockstepd, Kind::Etcd(Etcd::V35)] {
         let Some(mut cluster) = Cluster::start(kind, 1) else { continue };
@@ -608,6 +544,14 @@ fn a_new_cluster_is_bootstrapped_beside_members_of_an_old_one() {
         assert!(cluster.members[0].log().contains("has already been bootstrapped"), "{kind:?}");
 
         if kind == Kind::Lockstepd {
+            // It must not join under its old id either, because it has lost its vote and its log.
+            cluster.members[0].args_mut().push("--initial-cluster-state=existing".to_owned());
+            let earlier = cluster.members[0].log().len();
+            cluster.members[0].spawn();
+            assert!(!cluster.members[0].wait_end().success());
+            assert!(cluster.members[0].log()[earlier..].contains("has already been bootstrapped"));
+            cluster.members[0].args_mut().pop();
+
             // With another peer URL, the member has another id. But it may still be the same member, so it must not
             // start.
             let (before, old) = (cluster.members[0].args_mut().clone(), cluster.members[0].peer_url());
