@@ -97,7 +97,7 @@ pub fn read_all(input: impl BufRead) -> Result<String, Error> {
     while let Some(line) = lines.next_line()? {
         number += 1;
         all.push_str(&String::from_utf8(line.text).map_err(|_| Error::Encoding(number))?);
-        all.push('\n');
+        all.extend(line.is_ended.then_some('\n'));
     }
     Ok(all)
 }
