@@ -72,7 +72,7 @@ fn a_proxy_that_refuses_is_named_and_no_member_passes_for_dead() {
         let dir = tempfile::tempdir().expect("a folder");
         let ctl = Ctl::within(dir.path()).with("HTTPS_PROXY", PROXY);
         let endpoints = format!("--endpoints=http://{ADDRESS}:2379");
-        let refusal = format!("dial tcp {ADDRESS}:2379 through the proxy {PROXY}: HTTP/1.1 403 Forbidden");
+        let refusal = format!("tcp {ADDRESS}:2379 through the proxy {PROXY}: HTTP/1.1 403 Forbidden");
         ctl.fails(&format!("{endpoints} doctor"), &refusal);
         let restore = format!("{endpoints} archive restore {} --if-needed --wait=0 --data-dir=d", dir.path().display());
         ctl.fails(&restore, &format!("cannot tell whether a member runs at http://{ADDRESS}:2379: {refusal}"));
