@@ -54,7 +54,8 @@ pub(super) fn client(sources: &mut Sources, dialect: Dialect) -> Result<Client, 
             sources.allow_instance(&if why.is_empty() { USUAL.to_owned() } else { format!("{why}; {USUAL}") })?;
         }
         let source = if chain.has_web_identity() { "web identity" } else { "instance" };
-        let is_unexpected = !why.is_empty() && !names_instance && sources.variable("AWS_PROFILE").is_some();
+        let is_intended = names_instance && !chain.has_web_identity();
+        let is_unexpected = !why.is_empty() && !is_intended && sources.variable("AWS_PROFILE").is_some();
         sources.doubts.extend(is_unexpected.then(|| format!("the credentials of the {source} are used; {why}")));
     }
     let builder = builder.with_bucket_name(&sources.bucket).with_region(&region);
