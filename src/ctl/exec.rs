@@ -2,15 +2,17 @@
 //! the signals that end `lock` and `elect`.
 
 use std::ffi::OsStr;
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus, Stdio};
+use std::time::Duration;
 
 use lockstep_host::golang::quote;
 use lockstep_host::os::errno_text;
-use lockstep_host::os::family::{self, Guard};
-use rustix::process::Pid;
+use lockstep_host::os::family::ProcessFamily;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::task::spawn_blocking;
 
 use crate::{Failure, code};
 
@@ -30,41 +32,56 @@ pub enum Variables {
     Keep,
 }
 
-/// Runs a command to its end, without standard input. Other tasks of this program continue meanwhile.
-pub async fn run(words: &[Vec<u8>], variables: Vec<(&'static str, String)>, how: Variables) -> Result<(), Ended> {
-    run_while(words, variables, how, None::<std::future::Pending<String>>).await
+/// The reason to stop a command, and the time that it gets between SIGTERM and SIGKILL.
+pub(crate) struct StopOrder {
+    pub reason: &'static str,
+    pub grace: Duration,
 }
 
-/// Like [`run`]. If there is a `lost`, the command may run only until that returns a reason, or this program ends.
-pub(crate) async fn run_while(
+/// Runs a command to its end, without standard input. Other tasks of this program continue meanwhile.
+pub async fn run(words: &[Vec<u8>], variables: Vec<(&'static str, String)>, how: Variables) -> Result<(), Ended> {
+    let mut command = command(words, variables, how);
+    let ran = spawn_blocking(move || command.stdin(Stdio::null()).status()).await;
+    outcome(&words[0], ran.unwrap_or_else(|why| Err(why.into())))
+}
+
+/// Like [`run`], but stops the command and all its descendants when `order` returns. If this program is killed, they
+/// have `grace` to end.
+pub(crate) async fn run_until(
     words: &[Vec<u8>],
     variables: Vec<(&'static str, String)>,
-    how: Variables,
-    lost: Option<impl Future<Output = String>>,
+    grace: Duration,
+    order: impl Future<Output = StopOrder>,
 ) -> Result<(), Ended> {
+    let (family, waiter) = match ProcessFamily::spawn(&mut command(words, variables, Variables::Keep), grace) {
+        Ok(started) => started,
+        Err(why) => return outcome(&words[0], Err(why)),
+    };
+    let order = tokio::select! {
+        ran = spawn_blocking(waiter) => match ran {
+            Ok(Ok(status)) => return outcome(&words[0], Ok(status)),
+            _ => StopOrder { reason: "the process lockstep-guard has ended, so the command was stopped", grace },
+        },
+        order = order => order,
+    };
+    family.stop(order.grace);
+    Err(Ended { text: order.reason.to_owned(), code: None })
+}
+
+fn command(words: &[Vec<u8>], variables: Vec<(&'static str, String)>, how: Variables) -> Command {
     let (name, args) = words.split_first().expect("there is a command");
     let mut command = Command::new(OsStr::from_bytes(name));
-    command.args(args.iter().map(|arg| OsStr::from_bytes(arg))).stdin(Stdio::null());
+    command.args(args.iter().map(|arg| OsStr::from_bytes(arg)));
     for (variable, value) in variables {
         if how == Variables::Replace || std::env::var_os(variable).is_none() {
             command.env(variable, value);
         }
     }
-    let mut guard = lost.as_ref().and_then(|_| Guard::start());
-    let ran = match command.spawn() {
-        Ok(mut child) => {
-            let pid = Pid::from_child(&child);
-            guard.iter_mut().for_each(|guard| guard.watch(pid));
-            tokio::select! {
-                ran = tokio::task::spawn_blocking(move || child.wait()) => ran.unwrap_or_else(|why| Err(why.into())),
-                Some(text) = async { Some(lost?.await) } => {
-                    family::stop(pid);
-                    return Err(Ended { text, code: None });
-                }
-            }
-        }
-        Err(why) => Err(why),
-    };
+    command
+}
+
+/// Describes how the command `name` has failed to start, or has ended.
+fn outcome(name: &[u8], ran: io::Result<ExitStatus>) -> Result<(), Ended> {
     match ran {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => {

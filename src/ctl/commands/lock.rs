@@ -1,11 +1,13 @@
 //! `lock`: holds a named lock until a signal arrives, or while a command runs.
 
+use std::time::Duration;
+
 use lockstep_host::client::concurrency::Contender;
 use lockstep_host::client::lease::{Session, TTL_DEFAULT_S};
 use lockstep_host::golang::now_iso8601;
 
 use crate::client::{Client, block_on};
-use crate::exec::{self, Signals, Variables};
+use crate::exec::{self, Signals, StopOrder};
 use crate::flags::{Flag, Kind, flag};
 use crate::{Context, Failure, code, missing, say_error};
 
@@ -18,8 +20,12 @@ A command is run while the lock is held, with ETCD_LOCK_KEY and ETCD_LOCK_REV in
 
 $ lock name -- sh -c 'echo \"$ETCD_LOCK_KEY\"'
 
-If the lease may have expired, or the key is deleted, the command and its children are stopped, and the exit code is 1.
+If the lease is not renewed, the command and its descendants get SIGTERM a fifth of the TTL before it can end, and
+SIGKILL at its end. If the key is deleted, SIGKILL follows after 0.5 s. The exit code is then 1.
 ";
+
+/// A command gets SIGTERM when one of this many parts of the TTL is left.
+const TTL_PARTS: u32 = 5;
 
 pub fn run(context: &mut Context) -> Result<(), Failure> {
     if context.flags.args.is_empty() {
@@ -42,7 +48,9 @@ async fn hold(context: &mut Context, client: &Client) -> Result<(), Failure> {
             now_iso8601()
         ));
     }
-    let mut session = Session::open(client, ttl_s).await.map_err(error)?;
+    let ttl = Duration::from_secs(if ttl_s > 0 { ttl_s } else { TTL_DEFAULT_S } as u64);
+    let notice = if command.is_empty() { Duration::ZERO } else { ttl / TTL_PARTS };
+    let mut session = Session::open_with_notice(client, ttl_s, notice).await.map_err(error)?;
     let mut signals = Signals::listen()?;
     let mut contender = Contender::new(client, name, session.lease);
     let locked = tokio::select! {
@@ -62,16 +70,22 @@ async fn hold(context: &mut Context, client: &Client) -> Result<(), Failure> {
         let variables = vec![("ETCD_LOCK_KEY", key), ("ETCD_LOCK_REV", revision.to_string())];
         let mut is_lost = false;
         let lost = async {
-            let why = tokio::select! {
-                () = session.expired() => "session expired: another client may hold the lock, so the command was \
-                                           stopped; a longer --ttl outlasts longer outages",
-                () = contender.deleted() => "session expired, or the lock's key was deleted: another client may hold \
-                                             the lock, so the command was stopped",
+            let order = tokio::select! {
+                grace = session.ending() => StopOrder {
+                    reason: "session expired: another client may hold the lock, so the command was stopped; a longer \
+                             --ttl outlasts longer outages",
+                    grace,
+                },
+                () = contender.deleted() => StopOrder {
+                    reason: "session expired, or the lock's key was deleted: another client may hold the lock, so the \
+                             command was stopped",
+                    grace: Duration::ZERO,
+                },
             };
             is_lost = true;
-            why.to_owned()
+            order
         };
-        let ended = exec::run_while(command, variables, Variables::Keep, Some(lost)).await;
+        let ended = exec::run_until(command, variables, notice, lost).await;
         // The cluster may be out of reach, and the key ends with its lease.
         let unlocked = if is_lost { Ok(()) } else { contender.unlock().await };
         ended.map_err(|ended| Failure::new(ended.code.unwrap_or(code::ERROR), ended.text))?;

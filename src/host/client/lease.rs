@@ -7,6 +7,7 @@ use std::time::Duration;
 use lockstep_proto::etcdserverpb::lease_client::LeaseClient;
 use lockstep_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
@@ -23,35 +24,58 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 pub struct Session {
     pub lease: i64,
     kept: UnboundedReceiver<LeaseKeepAliveResponse>,
+    /// Ends with the earliest time at which the lease can expire.
+    keeper: JoinHandle<Instant>,
 }
 
 impl Session {
     pub async fn open(client: &Client, ttl_s: i64) -> Result<Session, String> {
+        Session::open_with_notice(client, ttl_s, Duration::ZERO).await
+    }
+
+    /// Opens a session that ends `notice` before its lease can, so that its holder has time to stop.
+    pub async fn open_with_notice(client: &Client, ttl_s: i64, notice: Duration) -> Result<Session, String> {
         let ttl_s = if ttl_s > 0 { ttl_s } else { TTL_DEFAULT_S };
         let lease = client.lease_grant_until(never(), ttl_s).await?.id;
-        Ok(Session { lease, kept: keep_alive(client, lease) })
+        let (kept, keeper) = spawn_keeper(client, lease, notice);
+        Ok(Session { lease, kept, keeper })
     }
 
     /// Returns when the lease has ended, or may have ended.
     pub async fn expired(&mut self) {
         while self.kept.recv().await.is_some() {}
     }
+
+    /// Waits for the end of the session, and returns how long the lease is still sure to last.
+    pub async fn ending(mut self) -> Duration {
+        self.expired().await;
+        self.keeper.await.map_or(Duration::ZERO, |expiry| expiry.saturating_duration_since(Instant::now()))
+    }
 }
 
 /// Keeps a lease alive, and sends the responses to the returned channel. The channel closes when the lease has
 /// ended, or may have ended. Must be called within a Tokio runtime.
 pub fn keep_alive(client: &Client, id: i64) -> UnboundedReceiver<LeaseKeepAliveResponse> {
+    spawn_keeper(client, id, Duration::ZERO).0
+}
+
+fn spawn_keeper(
+    client: &Client,
+    id: i64,
+    notice: Duration,
+) -> (UnboundedReceiver<LeaseKeepAliveResponse>, JoinHandle<Instant>) {
     let (answers, kept) = mpsc::unbounded_channel();
     let client = client.clone();
-    tokio::spawn(async move {
+    let keeper = tokio::spawn(async move {
         let first_limit =
             client.settings.dialing.dialer.timeout.map_or(Duration::from_secs(5), |t| t + Duration::from_secs(1));
-        let mut keeper = Keeper { client, id, answers, deadline: Instant::now() + first_limit };
+        let now = Instant::now();
+        let mut keeper = Keeper { client, id, answers, notice, deadline: now + first_limit, expiry: now };
         loop {
             let sent = Instant::now();
             let over = timeout_at(keeper.deadline, keeper.opened()).await;
             let stream = match over {
-                Err(_) => return,
+                Err(_) => return keeper.expiry,
                 Ok(Ok(stream)) => stream,
                 Ok(Err(status)) => {
                     let _ = keeper.client.log_in_again(keeper.client.handle_failure(status)).await;
@@ -61,12 +85,12 @@ pub fn keep_alive(client: &Client, id: i64) -> UnboundedReceiver<LeaseKeepAliveR
             };
             match keeper.keep(stream, sent).await {
                 Some(status) => drop(keeper.client.log_in_again(keeper.client.handle_failure(status)).await),
-                None => return,
+                None => return keeper.expiry,
             }
             sleep(RETRY_PAUSE).await;
         }
     });
-    kept
+    (kept, keeper)
 }
 
 /// Renews a lease once. The error is the text to print.
@@ -104,9 +128,13 @@ struct Keeper {
     client: Client,
     id: i64,
     answers: UnboundedSender<LeaseKeepAliveResponse>,
+    /// The part of the TTL that is left to the lease's holder. The keeper works as if the TTL were that much shorter.
+    notice: Duration,
     /// If no response arrives before this time, the keeper gives up. Before the first response, this limit depends
-    /// on the dial timeout. After a response, it is the earliest time at which the lease may expire.
+    /// on the dial timeout. After a response, it is `notice` before `expiry`.
     deadline: Instant,
+    /// The earliest time at which the lease can expire.
+    expiry: Instant,
 }
 
 impl Keeper {
@@ -131,10 +159,13 @@ impl Keeper {
                         Err(status) => return Some(status),
                     };
                     if answer.ttl <= 0 {
+                        self.expiry = sent;
                         return None;
                     }
                     self.client.note_answer();
                     let ttl = Duration::from_secs(answer.ttl as u64);
+                    self.expiry = sent.checked_add(ttl).unwrap_or_else(never);
+                    let ttl = ttl.saturating_sub(self.notice);
                     next = sent.checked_add(ttl / 3).unwrap_or_else(never);
                     (patience, overdue) = (ttl / 4, never());
                     self.deadline = sent.checked_add(ttl).unwrap_or_else(never);
