@@ -17,6 +17,7 @@ pub mod offline;
 pub mod output;
 pub(crate) mod printer;
 pub(crate) mod progress;
+mod surplus;
 mod survey;
 pub mod tree;
 mod v2;
@@ -128,9 +129,7 @@ fn execute(program: &str, args: Vec<Vec<u8>>) -> Result<(), Failure> {
         emit(tree::help(&found.path, program).as_bytes());
         return Ok(());
     }
-    if let Some(text) = tree::surplus(&flags.args, found.command().most_args) {
-        return Err(Failure::new(code::BAD_ARGS, text));
-    }
+    surplus::check(&flags, found.command().most_args).map_err(|text| Failure::new(code::BAD_ARGS, text))?;
     let inherited = found.inherited();
     let mut context = Context { program: program.to_string(), flags, inherited, printer: Printer::default() };
     match found.command().action {
@@ -399,7 +398,6 @@ const LOG_COMMANDS: &[Command] = &[Command {
     flags: log::DUMP_FLAGS,
     long: log::DUMP_LONG,
     ..leaf("dump", "--data-dir {dir} [options]", "Shows the log of a stopped member", Action::Run(log::dump_log))
-        .at_most(0)
 }];
 
 const PKI: Command = group("pki", "Certificates", PKI_COMMANDS);

@@ -18,7 +18,7 @@ pub struct Command {
     pub name: &'static str,
     /// The arguments, as the usage line shows them after the command's name.
     pub usage: &'static str,
-    /// Further arguments are refused. Most commands check theirs by themselves, with etcdctl's texts.
+    /// Further arguments are [surplus](crate::surplus). Most commands check theirs themselves, with etcdctl's texts.
     pub most_args: usize,
     pub short: &'static str,
     pub long: &'static str,
@@ -35,12 +35,6 @@ impl Command {
     pub(crate) const fn at_most(self, most_args: usize) -> Command {
         Command { most_args, ..self }
     }
-}
-
-/// The error for arguments beyond the first `most`, which etcdctl would drop.
-pub(crate) fn surplus(args: &[Vec<u8>], most: usize) -> Option<String> {
-    let ignored = quote(args.get(most)?);
-    Some(format!("the argument {ignored} would be ignored: remove it, or put text with spaces in quotes"))
 }
 
 /// The result of [`find`]: the path from the root to the command, and the arguments that do not name the command.

@@ -107,6 +107,8 @@ pub struct Flags {
     pub before_dash: Option<usize>,
     /// Each value that was set, in order.
     given: Vec<(&'static str, Vec<u8>)>,
+    /// The switches without a value that directly precede arguments, by the argument's index.
+    switches: BTreeMap<usize, &'static str>,
 }
 
 impl Flags {
@@ -119,6 +121,7 @@ impl Flags {
             args: Vec::new(),
             before_dash: None,
             given: Vec::new(),
+            switches: BTreeMap::new(),
         };
         for flag in tables.iter().flat_map(|table| table.iter()).chain([&HELP]) {
             let value = Value::parse(flag.kind, flag.default.as_bytes()).expect("a flag's default parses");
@@ -138,6 +141,7 @@ impl Flags {
     /// Parses a command line: flags and arguments in any order; everything after `--` is an argument.
     pub fn parse(&mut self, args: &[Vec<u8>]) -> Result<(), String> {
         let mut rest = args;
+        let mut switch = None;
         while let Some((arg, tail)) = rest.split_first() {
             rest = tail;
             if arg.as_slice() == b"--" {
@@ -150,10 +154,19 @@ impl Flags {
             } else if arg.len() > 1 && arg[0] == b'-' {
                 self.short(&arg[1..], &mut rest)?;
             } else {
+                self.switches.extend(switch.take().map(|name| (self.args.len(), name)));
                 self.args.push(arg.clone());
+                continue;
             }
+            let last = self.given.last().map(|(name, _)| *name);
+            switch = last.filter(|name| !arg.contains(&b'=') && matches!(self.value(name), Value::Bool(_)));
         }
         Ok(())
+    }
+
+    /// The switch whose value the argument at `index` may have been meant to be, as in `--debug false`.
+    pub fn switch_before(&self, index: usize) -> Option<&'static str> {
+        self.switches.get(&index).copied()
     }
 
     fn long(&mut self, arg: &[u8], rest: &mut &[Vec<u8>]) -> Result<(), String> {

@@ -11,8 +11,7 @@ use lockstep_proto::etcdserverpb::{Compare, RequestOp};
 
 use super::{del, get, put};
 use crate::flags::Flags;
-use crate::tree::surplus;
-use crate::{Failure, code, program_help};
+use crate::{Failure, code, program_help, surplus};
 
 /// Parses a line of the first section, which is a compare.
 pub(super) fn parse_compare(line: &[u8], number: usize) -> Result<Compare, Failure> {
@@ -180,10 +179,8 @@ fn request(line: &[u8], number: usize) -> Result<RequestOp, Failure> {
         "get" => Request::RequestRange(get::request(&flags)?),
         _ => Request::RequestDeleteRange(del::request(&flags)?),
     };
-    match surplus(&flags.args, 2) {
-        Some(why) => Err(dropped(number, &why)),
-        None => Ok(RequestOp { request: Some(request) }),
-    }
+    surplus::check(&flags, 2).map_err(|why| dropped(number, &why))?;
+    Ok(RequestOp { request: Some(request) })
 }
 
 /// Splits a line into words. A word is `"double quoted"` with Go's escapes, `'single quoted'` without escapes, or

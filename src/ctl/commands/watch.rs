@@ -14,7 +14,7 @@ use crate::client::{Client, block_on};
 use crate::exec::{self, Variables};
 use crate::flags::{Flag, Flags, Kind, flag, flag_short};
 use crate::printer::Printer;
-use crate::{Context, Failure, code, emit_live, missing, say_error};
+use crate::{Context, Failure, code, emit_live, missing, say_error, surplus};
 
 pub static FLAGS: &[Flag] = &[
     flag_short("interactive", 'i', Kind::Bool, "false", "read watches from standard input, one per line"),
@@ -105,10 +105,15 @@ impl WatchArgs {
         let prefix = flags.bool("prefix");
         let (key, end) = match self.keys.as_slice() {
             [] => return Err("bad number of arguments"),
-            [_, _] if prefix => return Err("`range_end` and `--prefix` are mutually exclusive"),
-            [key, end] => (key, Some(end.as_slice())),
             [key] => (key, None),
-            _ => return Err("bad number of arguments (a watch has one key or range, and a command follows --)"),
+            _ if prefix => return Err("`range_end` and `--prefix` are mutually exclusive"),
+            [key, end, rest @ ..] => {
+                let dash = flags.before_dash.unwrap_or(flags.args.len());
+                if (dash - rest.len()..dash).any(|index| surplus::check_at(flags, index, true).is_err()) {
+                    return Err("bad number of arguments (a watch has one key or range, and a command follows --)");
+                }
+                (key, Some(end.as_slice()))
+            }
         };
         let (key, range_end) = widen(key, end, prefix, false);
         Ok(WatchCreateRequest {

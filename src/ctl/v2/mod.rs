@@ -177,9 +177,10 @@ fn execute(program: &str, args: &[Vec<u8>]) -> Result<(), Exit> {
             return Ok(());
         }
         if let Some(run) = command.run {
-            let is_about_key = command.usage.contains("key") && !command.usage.contains("...");
-            if let Some(text) = crate::tree::surplus(&rest, command.usage.split(' ').count()).filter(|_| is_about_key) {
-                return Err(Exit::error(code::ERROR, &text));
+            if command.usage.contains("key") && !command.usage.contains("...") {
+                for word in rest.iter().skip(command.usage.split(' ').count()) {
+                    crate::surplus::check_operand(word).map_err(|text| Exit::error(code::ERROR, &text))?;
+                }
             }
             return run(&Call { program: program.to_owned(), global, flags, args: rest });
         }

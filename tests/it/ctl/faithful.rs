@@ -26,7 +26,17 @@ fn input_that_would_be_dropped_is_refused() {
         let said = String::from_utf8_lossy(&ended.stderr);
         assert!(!ended.status.success() && said.contains(says), "{text:?}: {said}");
     }
-    for line in ["put a two words", "get a b c", "defrag http://other:2379", "role grant-permission r read a b c"] {
+    for line in [
+        "put a two words",
+        "put a --lease 0 is true",
+        "put a --prev-kv true b",
+        "get a b c",
+        "role grant-permission r read a b c",
+        "defrag http://other:2379",
+        "defrag --data-dir one /two",
+        "defrag --cluster false",
+        "endpoint health 127.0.0.2",
+    ] {
         ctl.fails(line, "would be ignored");
     }
     ctl.fails("watch a b c", "bad number of arguments");
@@ -42,30 +52,58 @@ fn input_that_would_be_dropped_is_refused() {
 }
 
 #[test]
+fn words_that_cannot_change_the_result_pass() {
+    let cluster = Cluster::lockstep(1, &["--enable-v2"]);
+    // Each row has the API, a command line and its last word, and whether it gets a warning.
+    for (api, line, word, warns) in [
+        ("3", "defrag", "42", true),
+        ("3", "lease list", "all", true),
+        ("3", "endpoint health", "", false),
+        ("3", "member list", " ", false),
+        ("3", "endpoint status --cluster", "true", false),
+        ("3", "put a b --prev-kv", "true", false),
+        ("3", "put a b", "", false),
+        ("2", "set /a b", "", false),
+    ] {
+        let mut command = Ctl::of(&cluster).with("ETCDCTL_API", api).command(line);
+        let ended = command.arg(word).output().expect("lockstepctl runs");
+        let said = String::from_utf8_lossy(&ended.stderr);
+        assert!(ended.status.success() && said.contains("is ignored") == warns, "{line} {word:?}: {said}");
+    }
+    let watch = Ctl::of(&cluster).command("watch a b --rev=1 --prev-kv true");
+    let watch = process::Process::with_log(watch, &cluster.dir().join("watch.log"));
+    eventually("an event", || watch.log().contains("PUT"));
+}
+
+#[test]
 fn a_command_ends_with_its_lock() {
     let cluster = Cluster::lockstep(1, &[]);
     let (ctl, pid_file) = (Ctl::of(&cluster), cluster.dir().join("pid"));
     let start = |script: &str| {
         let _ = fs::remove_file(&pid_file);
         fs::write(cluster.dir().join("job"), script).expect("a script");
-        let holder = process::start(ctl.command("lock --ttl=3 job -- sh job"));
+        let holder = process::start(ctl.command("lock --ttl=8 job -- sh job"));
         let pid: u32 = eventually("the command", || fs::read_to_string(&pid_file).ok()?.trim().parse().ok());
         (holder, move || fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty()))
     };
-    let (holder, runs) = start("sleep 600 & echo $! > pid; wait");
+    // The worker's parent has ended before the test learns its ID.
+    let with_orphan = "echo $(sleep 600 > /dev/null & echo $!) > pid; exec sleep 600";
+    let (holder, runs) = start(with_orphan);
     holder.signal(libc::SIGKILL);
-    eventually("the end of the command's child", || !runs());
+    eventually("the end of the orphan", || !runs());
     ctl.ok("del job/ --prefix");
 
-    let (mut holder, runs) = start("echo $$ > pid; exec sleep 600");
+    let (mut holder, runs) = start(with_orphan);
     ctl.ok("del job/ --prefix");
     assert_eq!(holder.wait_end().code(), Some(1));
     assert!(holder.log().contains("key was deleted") && !runs());
 
-    let (mut holder, runs) = start("trap '' TERM; sleep 600 & echo $! > pid; wait");
+    // The cleanup takes longer than a deleted key would allow, and less than a fifth of the TTL.
+    let (mut holder, runs) =
+        start("trap '' TERM; sleep 600 & trap 'sleep 0.6; : > cleaned' TERM; echo $! > pid; wait; wait");
     cluster.members[0].signal(libc::SIGSTOP);
     assert_eq!(holder.wait_end().code(), Some(1));
-    assert!(holder.log().contains("session expired"));
+    assert!(holder.log().contains("session expired") && cluster.dir().join("cleaned").exists());
     eventually("the end of the command's child", || !runs());
     cluster.members[0].signal(libc::SIGCONT);
 }
