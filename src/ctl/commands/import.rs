@@ -30,7 +30,8 @@ converted in place, and the command may be repeated.
 A cluster of etcd 3.5 or later keeps running if its members are replaced one after the other. Before the first member,
 and after each of them, this shows the next step, and whether all members have the same data:
 $ lockstepctl --endpoints {urls} import --check
-It changes nothing. With --data-dir, it also checks the free space there.
+It changes nothing. With --data-dir, it also checks the free space there. It finds protection without effect on the
+command lines of the etcds; `pki check` finds it in variables and configuration files.
 
 The import of a large database takes a minute or more. To shorten that to seconds, run this on the member's machine
 while its etcd still runs, then stop the etcd and import its directory with the same --data-dir:

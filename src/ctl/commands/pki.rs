@@ -6,7 +6,7 @@ use lockstep_host::net::tls::details::{File, RevocationList};
 use lockstep_host::net::tls::{Protocol, date, now_s};
 use serde_json::{Value, json};
 
-use super::pki_member::{self, member};
+use super::pki_member::{self, MemberSecurity, member};
 use super::snapshot::failed;
 use crate::client::{Settings, block_on};
 use crate::flags::{Flag, Flags, Kind as Of, flag};
@@ -100,8 +100,8 @@ pub(crate) static SHOW_LONG: &str =
 pub(crate) static CHECK_FLAGS: &[Flag] = pki_member::FLAGS;
 pub(crate) static CHECK_LONG: &str = "Without flags, checks the certificates in files or folders: dates, keys and CA.
 
-With flags of lockstepd or its --config-file, checks whether its certificates fit this configuration. A whole command
-line can follow --:
+With flags of lockstepd or its --config-file, checks whether its certificates fit this configuration, and whether
+lockstepd would refuse protection without effect. A whole command line can follow --:
 $ lockstepctl pki check -- lockstepd --name m1 --cert-file server.pem ...
 
 Like lockstepd, it reads the variables ETCD_... as well, unless files are named. For an environment file:
@@ -301,8 +301,9 @@ pub fn check(context: &mut Context) -> Result<(), Failure> {
             block_on(check_endpoint(endpoint, &address, &settings.dialing.dialer))
         };
         settings.endpoints.iter().map(connect).collect()
-    } else if let Some([clients, peers]) = member(&mut context.flags).map_err(failed)? {
-        let mut found = Vec::from_iter([&clients, &peers].into_iter().flat_map(|port| port.check(&trusted)));
+    } else if let Some(MemberSecurity { clients, peers, refusal }) = member(&context.flags).map_err(failed)? {
+        let mut found = Vec::from_iter(refusal.map(|why| Finding::error(format!("lockstepd would not start: {why}"))));
+        found.extend([&clients, &peers].into_iter().flat_map(|port| port.check(&trusted)));
         found.extend(peers.check_beside(&clients));
         match found.is_empty() {
             true => vec![Finding::ok("this configuration does not use TLS")],

@@ -303,7 +303,7 @@ fn problems_are_found_with_their_way_out() {
             false,
             "--advertise-client-urls has http://m1:1, but the port accepts only TLS: write https://",
         ),
-        (format!("{server} --listen-client-urls http://10.0.0.1:1"), false, "error: client port: --cert-file has no"),
+        (format!("{server} --listen-client-urls http://10.0.0.1:1"), false, "client-urls has no https URL"),
         (
             "--listen-peer-urls https://10.0.0.1:1".to_owned(),
             false,
@@ -313,12 +313,12 @@ fn problems_are_found_with_their_way_out() {
         (
             "--listen-client-urls https://10.0.0.1:1 --auto-tls --client-cert-auth --trusted-ca-file x".to_owned(),
             false,
-            "refuses it beside: --client-cert-auth, --trusted-ca-file. ",
+            "--auto-tls verifies nobody, so --client-cert-auth would have no effect",
         ),
         (
             "--listen-peer-urls https://10.0.0.1:1 --peer-auto-tls --peer-crl-file x --peer-cert-allowed-cn=a".into(),
             false,
-            "refuses it beside: --peer-crl-file, --peer-cert-allowed-cn. ",
+            "--peer-auto-tls verifies nobody, so --peer-crl-file would have no effect",
         ),
         ("--cert-file pki/server.pem --key-file pki/ca-key.pem".to_owned(), false, "pki/ca-key.pem does not belong to"),
         (
@@ -336,7 +336,10 @@ fn problems_are_found_with_their_way_out() {
         ("--config-file misplaced.yml".to_owned(), false, "--listen-client-urls has https://, which needs --cert-file"),
         ("-- lockstepd --name x --config-file=config.yml".to_owned(), false, "ok: client port: pki/server.pem: "),
         ("-- lockstepd --name x --pre-vote".to_owned(), true, "ok: this configuration does not use TLS"),
-        (format!("-- {server} --name x"), false, "error: client port: --cert-file has no effect"),
+        (format!("-- {server} --name x"), false, "client-urls has no https URL"),
+        (format!("-- {server} --listen-client-http-urls=https://10.0.0.1:1"), true, "ok: client port: "),
+        ("-- lockstepd --peer-client-cert-auth".to_owned(), false, "--listen-peer-urls has no https URL"),
+        ("-- lockstepd --peer-client-cert-auth --proxy=on".to_owned(), true, "ok: "),
     ];
     for (words, works, expected) in cases {
         let ended = pki(dir, &format!("check {words}"));
@@ -397,10 +400,12 @@ fn variables_are_checked_like_flags() {
         ("-- lockstepd --name m1", &[URL, CERT, KEY], FOUND),
         ("--cert-file pki/server.pem", &[URL, KEY], FOUND),
         ("", &[URL], "error: client port: --listen-client-urls has https://, which needs --cert-file"),
-        ("", &[CERT, KEY], "error: client port: --cert-file has no effect, because no URL in --listen-client-urls"),
+        ("", &[CERT, KEY], "error: lockstepd would not start: --cert-file would have no effect"),
         ("", &[("ETCD_CERT_FILE", ""), ("ETCD_NAME", "m1")], "ok: pki/ca.pem: "),
         ("pki/client.pem", &[URL, CERT], "ok: pki/client.pem: "),
         ("", &[URL, ("ETCD_CONFIG_FILE", "plain.yml")], "ok: this configuration does not use TLS"),
+        ("--config-file plain.yml", &[CERT], "error: lockstepd would not start: ETCD_CERT_FILE would have no effect"),
+        ("-- --config-file plain.yml --host-whitelist a", &[], "error: lockstepd would not start: --host-whitelist"),
         (
             "-- lockstepd --cert-file pki/server.pem",
             &[("ETCD_CERT_FILE", "")],

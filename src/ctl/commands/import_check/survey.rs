@@ -54,6 +54,7 @@ pub(super) struct Member {
     /// Empty if the member was added and has never started.
     pub name: String,
     pub peer_urls: Vec<String>,
+    pub client_urls: Vec<String>,
     pub is_learner: bool,
     /// The state of the member, or why it is not known.
     pub state: Result<State, String>,
@@ -70,6 +71,8 @@ pub(super) struct State {
     pub quota_bytes: Option<u64>,
     /// Whether there are keys of the v2 API that clients can read.
     pub has_v2_keys: bool,
+    /// The command line of an etcd. Empty if it is not known.
+    pub command_line: Vec<Vec<u8>>,
     /// The error of a linearizable read, which needs the leader and a quorum.
     pub read_error: Option<String>,
 }
@@ -200,12 +203,12 @@ async fn list(settings: &Settings, of: &State) -> Result<MemberListResponse, Str
 /// Asks a member for its state. Prefers an endpoint that the user has given: the URLs that a member advertises may
 /// not be reachable from here.
 async fn find(settings: &Settings, known: &[State], member: Listed) -> Member {
-    let Listed { id, name, peer_ur_ls: peer_urls, client_ur_ls: urls, is_learner } = member;
+    let Listed { id, name, peer_ur_ls: peer_urls, client_ur_ls: client_urls, is_learner } = member;
     let mut state = match known.iter().find(|state| state.member_id() == id) {
         Some(state) => Ok(state.clone()),
         None => Err("it advertises no URL for clients".to_owned()),
     };
-    for url in &urls {
+    for url in &client_urls {
         if state.is_ok() {
             break;
         }
@@ -220,7 +223,7 @@ async fn find(settings: &Settings, known: &[State], member: Listed) -> Member {
             answer => answer,
         };
     }
-    Member { id, name, peer_urls, is_learner, state }
+    Member { id, name, peer_urls, client_urls, is_learner, state }
 }
 
 /// Asks the server at this endpoint for its state.
@@ -246,6 +249,7 @@ async fn ask(settings: &Settings, endpoint: &str) -> Result<State, String> {
         // 401: the v2 API has users.
         status == 401 || status == 200 && has_nodes(&body)
     };
+    let command_line = if lockstep.is_none() { command_line(&page("/debug/vars").await.1) } else { Vec::new() };
     let read_error = if status.is_learner { None } else { client.probe(client.deadline()).await.err() };
     Ok(State {
         endpoint: endpoint.to_owned(),
@@ -254,6 +258,7 @@ async fn ask(settings: &Settings, endpoint: &str) -> Result<State, String> {
             .or_else(|| Some(status.storage_version.clone()).filter(|version| !version.is_empty())),
         quota_bytes: number(&metrics, "etcd_server_quota_backend_bytes"),
         has_v2_keys,
+        command_line,
         read_error: read_error.filter(|why| !is_denied(why)),
         status,
     })
@@ -274,6 +279,12 @@ fn number(metrics: &str, name: &str) -> Option<u64> {
 fn has_nodes(body: &str) -> bool {
     let response: Value = serde_json::from_str(body).unwrap_or_default();
     response["node"]["nodes"].as_array().is_some_and(|nodes| !nodes.is_empty())
+}
+
+/// The command line on the page `/debug/vars`.
+fn command_line(body: &str) -> Vec<Vec<u8>> {
+    let variables: Value = serde_json::from_str(body).unwrap_or_default();
+    variables["cmdline"].as_array().into_iter().flatten().filter_map(Value::as_str).map(Vec::from).collect()
 }
 
 /// Asks whether authentication is enabled. In etcd the request goes through the log, so it needs a quorum.

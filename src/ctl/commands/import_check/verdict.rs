@@ -10,6 +10,7 @@ use lockstep_host::golang::human_bytes;
 use super::Room;
 use super::hashes::Compared;
 use super::survey::{Cluster, Member, State, Users, is_denied};
+use crate::commands::pki_member::refusal_of_line;
 use crate::offline::pki::check::{Finding, Level};
 
 /// The oldest release whose members can run in a cluster with Lockstep.
@@ -239,6 +240,9 @@ fn release(member: &Member, state: &State, cluster: &Cluster, findings: &mut OfM
     let version = &state.status.version;
     let release = Release::of(version);
     let mut error = |text: String| findings.add(member, Finding::error(text));
+    if let Some(why) = refusal_of_line(&state.command_line, &member.client_urls, &member.peer_urls) {
+        error(format!("lockstepd would not start with etcd's flags: {why}; restart etcd with that change first"));
+    }
     if release < OLDEST {
         error(format!(
             "etcd {version} cannot work with Lockstep: upgrade it to 3.5, or stop all members and import them together"

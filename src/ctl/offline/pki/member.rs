@@ -35,15 +35,10 @@ impl Port {
         let is_given = !cert_file.is_empty() || !key_file.is_empty();
         let uses_tls = if self.listen_urls.is_empty() { is_given } else { self.listen_urls.iter().any(Url::is_tls) };
         if !uses_tls {
-            // A member also needs the certificate of its peer port to dial.
-            let finding = if *name == "peer" { Finding::warning } else { Finding::error };
-            return match is_given {
-                true => vec![finding(format!(
-                    "{name} port: {flags}cert-file has no effect, because no URL in --listen-{name}-urls begins with \
-                     https://"
-                ))],
-                false => Vec::new(),
-            };
+            // A member starts with such a certificate of its peer port, because it also needs it to dial.
+            let text = "peer port: --peer-cert-file has no effect, because no URL in --listen-peer-urls begins with \
+                        https://";
+            return Vec::from_iter((is_given && self.is_peer()).then(|| Finding::warning(text)));
         }
         let mut found = Vec::new();
         if self.listen_urls.iter().all(Url::is_tls)
@@ -56,8 +51,6 @@ impl Port {
             )));
         }
         if self.is_automatic && !is_given {
-            let conflict = self.settings.automatic_certificate_conflict(flags);
-            found.extend(conflict.map(|text| Finding::error(format!("{name} port: {text}"))));
             found.push(Finding::ok(format!("{name} port: the member makes its own certificate")));
             return found;
         }

@@ -22,6 +22,7 @@
 //! dry_run         verifies certificate files without a connection
 //! address         compares a member's address with its certificate
 //! peer_port       whether clients are kept off the peer port
+//! protection      flags that ask for protection, but would have no effect
 //! errors          the error texts of handshakes
 //! self_signed     certificates for `--auto-tls`
 //! ```
@@ -38,6 +39,7 @@ mod material;
 mod names;
 pub mod peer_port;
 pub mod pem;
+pub mod protection;
 mod reload;
 mod revocation;
 pub mod self_signed;

@@ -156,31 +156,6 @@ impl Settings {
     }
 }
 
-impl ServerSettings {
-    /// Says that a port with an automatic certificate accepts every client, although there are flags that restrict
-    /// them. `None`: there are no such flags. `flags` is what the flags of the port begin with: `--` or `--peer-`.
-    pub fn automatic_certificate_conflict(&self, flags: &str) -> Option<String> {
-        let common = &self.common;
-        // Some flags of the client port have a longer name than those of the peer port.
-        let of_clients = if flags == "--" { "client-" } else { "" };
-        let all = [
-            (self.client_cert_auth, "", "client-cert-auth"),
-            (!common.trusted_ca_file.is_empty(), "", "trusted-ca-file"),
-            (!common.crl_file.is_empty(), of_clients, "crl-file"),
-            (!common.allowed_common_names.is_empty(), of_clients, "cert-allowed-cn"),
-            (!common.allowed_hostnames.is_empty(), of_clients, "cert-allowed-hostname"),
-        ];
-        let useless = all.iter().filter(|(is_set, ..)| *is_set).map(|(_, of, name)| format!("{flags}{of}{name}"));
-        let useless = useless.collect::<Vec<_>>().join(", ");
-        (!useless.is_empty()).then(|| {
-            format!(
-                "{flags}auto-tls accepts every client, also without a certificate, so a member refuses it beside: \
-                 {useless}. To verify clients, use {flags}cert-file and {flags}key-file instead of {flags}auto-tls"
-            )
-        })
-    }
-}
-
 /// The index in [`VERSIONS`] of the version with this name.
 fn version(name: &str, default: usize) -> Result<usize, String> {
     if name.is_empty() {

@@ -137,6 +137,14 @@ fn the_check_finds_what_stands_in_the_way() {
             ..FINE
         },
         Case {
+            name: "protection without effect",
+            members: 1,
+            flags: &["--peer-client-cert-auth"],
+            code: 1,
+            says: &["error: m0: lockstepd would not start with etcd's flags: --peer-client-cert-auth would have no"],
+            ..FINE
+        },
+        Case {
             name: "an old release",
             release: Etcd::V34,
             code: 1,
