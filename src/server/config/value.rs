@@ -80,6 +80,10 @@ pub(super) fn origins(text: &str) -> Result<std::collections::BTreeSet<String>, 
         Ok(page) if ["http", "https"].contains(&page.scheme()) && page.path() == "/" => {
             Ok(page.origin().ascii_serialization())
         }
+        // Desktop applications have origins such as `tauri://localhost` and `file://`.
+        Ok(page) if page.has_authority() && ["", "/"].contains(&page.path()) => {
+            Ok(format!("{}://{}", page.scheme(), page.authority().to_ascii_lowercase()))
+        }
         // etcd's errors, and its URLs of sockets.
         _ => url::Url::parse(item).map(|url| url.to_string()),
     };

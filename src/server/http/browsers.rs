@@ -7,15 +7,15 @@
 use std::net::IpAddr;
 
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderValue, header};
+use axum::http::{HeaderMap, HeaderValue, Method, header};
 use lockstep_host::net::http1::is_browser;
 
 use super::access::{Access, host_name};
 use super::gateway::websocket::is_handshake;
 use crate::connection::limits::Account;
 
-/// These pages have no values and change nothing, so operators may open them under any name.
-const FOR_OPERATORS: [&str; 6] = ["/status", "/health", "/livez", "/readyz", "/version", "/metrics"];
+/// These pages name no keys and change nothing, so operators may open them under any name.
+const FOR_OPERATORS: [&str; 5] = ["/health", "/livez", "/readyz", "/version", "/metrics"];
 
 impl Access {
     /// The value of `Access-Control-Allow-Origin`, if `--cors` names the request's origin.
@@ -24,7 +24,7 @@ impl Access {
             return Some(HeaderValue::from_static("*"));
         }
         let origin = headers.get(header::ORIGIN)?;
-        self.origins.contains(origin.to_str().ok()?).then(|| origin.clone())
+        self.origins.contains(&origin.to_str().ok()?.to_ascii_lowercase()).then(|| origin.clone())
     }
 
     /// Why a request is refused whose origin `--cors` does not name.
@@ -39,6 +39,9 @@ impl Access {
                 headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
             }
             Some(_) => true,
+            // A browser sends `Origin` with all other methods. A page may set `Accept-Language` to any value, so the
+            // `*` that Deno sends proves nothing.
+            None if !matches!(*request.method(), Method::GET | Method::HEAD) => false,
             None => is_browser(headers) && !FOR_OPERATORS.iter().any(|page| request.uri().path().starts_with(page)),
         };
         (is_of_page && !self.is_own_name(request)).then_some(

@@ -1,4 +1,4 @@
-//! No web page reads or writes keys unless `--cors` names it. Programs, and the status page, are served.
+//! No web page reads or writes keys unless `--cors` names it. Programs are served.
 
 use std::io::{BufReader, Write};
 
@@ -35,11 +35,16 @@ fn pages_are_refused_by_default() {
         (RANGE, "Host: evil.example;Origin: http://evil.example", 403),
         (KEYS, &rebound, 403),
         ("GET /v3/watch", &format!("{UPGRADE};{BROWSER}"), 403),
-        ("GET /status", &rebound, 200),
+        (KEYS, "Host: evil.example;Accept-Language: *", 403),
+        ("GET /status", &rebound, 403),
+        ("GET /status.json", &rebound, 403),
+        ("GET /status", &format!("Host: 127.0.0.1;{BROWSER}"), 200),
+        ("GET /health", &rebound, 200),
         (RANGE, "Host: store.example", 200),
         (RANGE, "Host: [::1]:2379;Origin: http://[::1]:2379", 200),
         (KEYS, &format!("Host: 127.0.0.1;{BROWSER}"), 200),
-        // Node.js, and a library for websockets.
+        // Deno, Node.js, and a library for websockets.
+        (RANGE, "Host: store.example;Accept-Language: *", 200),
         (KEYS, "Host: store.example;Accept-Language: *;Sec-Fetch-Mode: cors", 200),
         ("GET /v3/watch", UPGRADE, 101),
     ] {
@@ -51,11 +56,16 @@ fn pages_are_refused_by_default() {
 
 #[test]
 fn flags_admit_pages() {
-    let flags = ["--cors=HTTPS://Console.example:443/, http://b.example:1", "--host-whitelist=*,store.example"];
+    let cors = "--cors=HTTPS://Console.example:443/, http://b.example:1,tauri://localhost,app://./,file://";
+    let flags = [cors, "--host-whitelist=*,store.example"];
     let cluster = Cluster::lockstep(1, &flags);
     for (headers, status, origin) in [
         ("Host: other.example;Origin: https://console.example", 200, "https://console.example"),
         ("Host: other.example;Origin: http://b.example:1", 200, "http://b.example:1"),
+        ("Host: other.example;Origin: tauri://localhost", 200, "tauri://localhost"),
+        ("Host: other.example;Origin: app://.", 200, "app://."),
+        ("Host: other.example;Origin: file://", 200, "file://"),
+        ("Host: other.example;Origin: null", 403, ""),
         ("Host: store.example;Origin: http://store.example", 200, ""),
         ("Host: other.example;Origin: http://console.example", 403, ""),
         ("Host: other.example;Origin: http://other.example", 403, ""),
