@@ -18,8 +18,11 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Runs the member's `publication`, which can end the plan, and then the skip.
 pub(super) async fn publish(Running { node, transport, .. }: &Running, publication: impl Future<Output = ()>) {
-    let plan = Plan::load(&*node.newest(Clearance::MEMBER));
+    let load_plan = || Plan::load(&*node.newest(Clearance::MEMBER)).ok().flatten();
+    let restored = load_plan();
     publication.await;
+    // The entries of a force may have been applied only now.
+    let plan = restored.or_else(load_plan);
     let published = Instant::now();
     let is_connected = |id| transport.active_since(id).is_some();
     loop {
@@ -41,7 +44,7 @@ pub(super) async fn publish(Running { node, transport, .. }: &Running, publicati
             }
         }
     }
-    let (Ok(Some(Plan::Skip { after, .. })), view) = (plan, node.newest(Clearance::MEMBER)) else { return };
+    let (Some(Plan::Skip { after, .. }), view) = (plan, node.newest(Clearance::MEMBER)) else { return };
     match view.skipped().pop().filter(|skipped| skipped.end > after) {
         Some(skipped) => {
             info!(from = after, to = skipped.end, "skipped the revisions that a former cluster can have used");
