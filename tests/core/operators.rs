@@ -338,7 +338,7 @@ fn each_promise_of_the_manual_is_judged() {
         (8, "3s save 1; 3s restore 1,2 from 1"),
         (28, "3s image 1,2,3; 6s roll-back 1,2,3"),
         (14, "3s save 1; 3s restore 1,2,3 from 1; 7s clone 4 from 1; 12s salvage 2 from 1"),
-        (16, "3s stop 2,3; 3s force 1; 5s wipe 2; 5s add 2; 12s crash 1"),
+        (23, "3s stop 2,3; 3s force 1; 5s wipe 2,3; 5s add 2; 12s add 3; 19s crash 1"),
         (14, "3s force 1; 5s stop 3; 5s isolate 2; 5s force 2; 9s connect 2"),
     ] {
         let head = format!("members 3\nuntil {until_s}s\ndefaults server\nknob auto_rejoin 1\nknob spares 1");
