@@ -41,6 +41,9 @@ fn a_member_that_another_one_is_ahead_of_gives_no_backup() {
     assert!(said.contains(&cluster.members[2].client_url()) && !cluster.dir().join("stale.db").exists(), "{said}");
     stale.ok("snapshot save stale.db --skip-member-check");
     newest.ok("snapshot save newest.db");
+    // The 3 s of waiting for a silent member do not count for the download.
+    cluster.members[2].signal(libc::SIGSTOP);
+    stale.clone().with("ETCDCTL_COMMAND_TIMEOUT", "3s").ok("snapshot save silent.db");
     cluster.members[2].kill();
     stale.ok("snapshot save last.db");
 }
@@ -61,6 +64,8 @@ fn a_file_with_a_wrong_digest_passes_no_check() {
             ctl.ok(&format!("{command} {file}"));
         }
     }
+    let warns = |file| ctl.run(&format!("get key --source {file}")).stderr.contains("has no digest");
+    assert_eq!(["good.db", "bare.db", "bare.db --skip-hash-check"].map(warns), [false, true, false]);
 }
 
 #[test]
@@ -109,7 +114,7 @@ fn a_member_whose_data_differs_is_not_restored() {
 
 #[test]
 fn a_member_with_a_corrupt_alarm_is_no_source() {
-    let mut cluster = Cluster::lockstep(2, &[]);
+    let mut cluster = Cluster::lockstep(2, &["--backend-batch-interval=1h"]);
     let (ctl, member_id) = (at(&cluster, 0), cluster.member_id(0));
     let raise = AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm: AlarmType::Corrupt.into() };
     cluster.client(0).alarm(raise).expect("an alarm");
@@ -119,7 +124,8 @@ fn a_member_with_a_corrupt_alarm_is_no_source() {
     wait_for_no_leader(&cluster, 0);
     ctl.fails("cluster recover --yes", "--skip-member-check");
     ctl.ok("cluster recover --dry-run --skip-member-check");
-    cluster.members[0].terminate();
+    // Only the log has the alarm.
+    cluster.members[0].kill();
     check_refusal(restored(&cluster, "m0.etcd"), &["CORRUPT", "--skip-member-check"]);
     restored(&cluster, "m1.etcd").expect("the other member");
 }

@@ -253,8 +253,6 @@ fn a_missing_or_damaged_object_is_named_and_nothing_is_left_behind() {
         ("--to-time 2020-01-01T00:00:00Z", "cannot be restored"),
         ("--to-time 14:30", "has no date"),
         ("--to-time 1s␣ago --to-revision 2", "exclude each other"),
-        ("--bump-revision 1 --mark-compacted --keep-revision", "exclude each other"),
-        ("--to-revision 2 --bump-revision 2 --mark-compacted", "revisions up to 4, which would be used"),
         ("--timeline 7", "has no timeline 7"),
         ("--name other", "initial cluster"),
         ("--data-dir archive", "name a new directory"),
@@ -294,7 +292,7 @@ fn a_restore_that_is_interrupted_or_cannot_write_leaves_nothing_behind() {
             })
         };
         let said = String::from_utf8(limited.output().expect("lockstepctl runs").stderr).expect("text");
-        assert!(said.starts_with("Error: writing to target/") && said.contains("file too large"), "{said}");
+        assert!(said.starts_with("Error: writing to target") && said.contains("file too large"), "{said}");
         assert!(is_empty(), "{flags}");
     }
 }

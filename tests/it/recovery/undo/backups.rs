@@ -132,7 +132,7 @@ fn a_list_goes_on_after_a_restore_and_may_reach_beyond_the_archive() {
 
 #[test]
 fn a_list_does_not_begin_before_the_history_of_an_archive() {
-    let mut cluster = Cluster::lockstep(1, &["--archive-interval=50ms"]);
+    let mut cluster = Cluster::lockstep(1, &[]);
     let (ctl, url) = (Ctl::of(&cluster), format!("file://{}/archive", cluster.dir().display()));
     run_all(&ctl, &["put /k 2", "put /k 3", "put /k 4", "compaction 4"]);
     cluster.members[0].terminate();
