@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use lockstep_host::golang::human_bytes;
 
-use super::snapshot::{ANY_DIGEST, check_digest, failed, path_of};
+use super::snapshot::{ANY_DIGEST, failed, path_of, read_verified};
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::offline::inspect::is_in_use;
 use crate::offline::maintain;
@@ -49,9 +49,8 @@ pub(crate) fn hashkv(context: &mut Context) -> Result<(), Failure> {
     }
     let hash = match (flags.bytes("data-dir"), flags.args.as_slice()) {
         (b"", [file]) => {
-            let hash = maintain::hash_kv_of_file(&path_of(file), revision).map_err(failed)?;
-            check_digest(flags, &path_of(file))?;
-            hash
+            let path = path_of(file);
+            read_verified(flags, &path, || maintain::hash_kv_of_file(&path, revision).map_err(failed))?
         }
         (dir, []) if !dir.is_empty() => maintain::hash_kv_of_dir(&path_of(dir), revision).map_err(failed)?,
         (_, args) => {

@@ -164,17 +164,26 @@ pub fn status(context: &mut Context) -> Result<(), Failure> {
     context.printer.choose(&context.flags.text("write-out"), context.flags.bool("hex"))?;
     let path = path_of(path);
     wait_for(&context.flags, &path)?;
-    let status = status_of_file(&path).map_err(failed)?;
-    check_digest(&context.flags, &path)?;
+    let status = read_verified(&context.flags, &path, || status_of_file(&path).map_err(failed))?;
     context.printer.snapshot_status(&status)
 }
 
-/// For commands that only read a file.
-pub(super) fn check_digest(flags: &Flags, path: &Path) -> Result<(), Failure> {
-    if flags.bool("skip-hash-check") || is_store(path) {
-        return Ok(());
+/// Runs `read` on the file at `path`. Fails if the file's digest is wrong, or if the file changes meanwhile.
+pub(super) fn read_verified<T>(
+    flags: &Flags,
+    path: &Path,
+    read: impl FnOnce() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    // `read` explains a file that does not open.
+    let file = Snapshot::open(path, "open").ok();
+    let result = read()?;
+    if let Some(file) = file {
+        if !flags.bool("skip-hash-check") && !is_store(path) {
+            check_digest_of(&file)?;
+        }
+        file.check_unchanged().map_err(failed)?;
     }
-    Snapshot::open(path, "open").map_or(Ok(()), |file| check_digest_of(&file))
+    Ok(result)
 }
 
 /// Passes a copy of a database, which has no digest.

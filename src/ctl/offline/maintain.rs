@@ -1,7 +1,7 @@
 //! Defragments, hashes and verifies the store in the data directory of a stopped member. Also computes the hash and
 //! the status of a single file, such as a snapshot.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use lockstep_core::interop::status::{self, Status};
@@ -11,8 +11,11 @@ use lockstep_core::mvcc::{self, HashKv, Store};
 use lockstep_core::ports::disk::Disk;
 use lockstep_host::os::disk::{DirLock, RealDisk};
 
-use super::file::{self, Snapshot, reason};
+use super::archive;
+use super::archive::draft::with_temporary_draft;
+use super::file::{self, Snapshot};
 use super::inspect::{self, Stopped, is_store, open_file};
+use super::replay::Replay;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -24,6 +27,8 @@ pub(crate) enum Error {
     File(#[from] file::Error),
     #[error(transparent)]
     Load(#[from] store::Error),
+    #[error(transparent)]
+    Temporary(#[from] archive::Error),
     #[error(transparent)]
     Open(#[from] mvcc::OpenError),
     #[error(transparent)]
@@ -116,13 +121,11 @@ pub(crate) fn hash_kv_of_file(path: &Path, revision: i64) -> Result<HashKv, Erro
     snapshot.lock()?;
     // The hash is computed from a key index, which an etcd database does not have. So the database is loaded into a
     // temporary store.
-    let scratch = Scratch::new()?;
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&scratch.0).map_err(|e| Error::Refused(e.to_string()))?);
-    store::load(&disk, "db", &snapshot, snapshot.database_bytes(), &mut Everything)?;
-    let (store, backend) = Store::open(disk, "db", mvcc::Options::default())?;
-    let hash = store.view().hash_kv(revision)?;
-    backend.poison();
-    Ok(hash)
+    let replay = with_temporary_draft(&std::env::temp_dir(), |disk| {
+        store::load(&disk, "db", &snapshot, snapshot.database_bytes(), &mut Everything)?;
+        Ok(Replay::open_written(disk, "db")?)
+    })?;
+    Ok(replay.applier.view().hash_kv(revision)?)
 }
 
 /// The result of `snapshot status` for a snapshot, the database of a stopped etcd, or a Lockstep store.
@@ -134,22 +137,4 @@ pub(crate) fn status_of_file(path: &Path) -> Result<Status, Error> {
     }
     snapshot.lock()?;
     Ok(status::status(&snapshot.database()?).map_err(file::Error::from)?)
-}
-
-/// A temporary directory that is removed on drop.
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn new() -> Result<Scratch, Error> {
-        let path = std::env::temp_dir().join(format!("lockstepctl-{}", std::process::id()));
-        let created = std::fs::create_dir(&path);
-        created.map_err(|error| Error::Refused(format!("creating {}: {}", path.display(), reason(&error))))?;
-        Ok(Scratch(path))
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
 }

@@ -362,6 +362,7 @@ fn load(
     });
     // The error of the verification takes precedence over that of the loading: a digest mismatch shows that the
     // file is corrupt, which explains why it could not be loaded.
+    snapshot.check_unchanged()?;
     verified?;
     logged?;
     loaded

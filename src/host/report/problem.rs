@@ -12,7 +12,7 @@ const STATUS_ERRORS: [(Code, &str); 3] = [
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Problem {
     pub severity: Severity,
-    /// `None` at an etcd, and at the previous release.
+    /// `None` at an etcd.
     pub code: Option<Code>,
     /// The ID of the member, or the address of the client, that it is about. Empty for the whole cluster.
     #[serde(default)]

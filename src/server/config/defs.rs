@@ -116,7 +116,7 @@ pub const SECTIONS: &[Section] = &[
         flag("auto-defrag", Bool, "false", Works, "Lockstep only: return the unused space of the store automatically, one member at a time. On under the name etcd."),
         flag("adopt-etcd-data", Bool, "false", Works, "Lockstep only: convert a data directory of etcd in place, and go on as the same member. On under the name etcd."),
         flag("backend-bbolt-freelist-type", Text, "map", SafeNoOp, "Type of bbolt's freelist; this store does not use bbolt."),
-        flag("backend-batch-interval", Duration, "0s", Works, "Maximum time before the store commits a batch (0: 100ms; 5s for writes of less than 1 MiB). At least 1ms. Writes are in the log before that."),
+        flag("backend-batch-interval", Duration, "0s", Works, "Maximum time before the store commits a batch (0: 100ms). At least 1ms. Writes are in the log before that."),
         flag("backend-batch-limit", Int, "0", Works, "Maximum number of operations before the store commits a batch (0: 2500; in etcd 10000)."),
         flag("max-txn-ops", Uint, "128", Works, "Maximum number of operations in a transaction."),
         flag("max-txn-compared-keys", Uint, "100000", Works, "Lockstep only: maximum number of keys whose value or lease a transaction compares or keeps (0: no limit)."),
@@ -284,7 +284,7 @@ pub const SECTIONS: &[Section] = &[
     ] },
     Section { title: "Unsafe", flags: &[
         flag("force-new-cluster", Bool, "false", Works, "Start a new single-member cluster from this member's data. It is refused beside a sound cluster, and ignored if it is left over."),
-        flag("force-new-cluster-bump-amount", Uint, "0", Works, "With --force-new-cluster: raise the revision by this number, and mark all older ones as compacted."),
+        flag("force-new-cluster-bump-amount", Uint, "0", Works, "With --force-new-cluster: raise the revision by at least this number, and mark older ones as compacted."),
         flag("unsafe-no-fsync", Bool, "false", Works, "Never fsync: a crash loses data."),
     ] },
 ];

@@ -25,6 +25,7 @@ pub(super) fn of_backup(path: &Path, folders: &mut Folders<'_>) -> Result<State,
     let ((scratch, disk), of) = (folders.make()?, snapshot.database_bytes());
     let mut show = |bytes: u64| (folders.show)("loading the backup", bytes, of);
     store::load(&disk, STORE, Watched::new(&snapshot, &mut show), of, &mut Everything)?;
+    snapshot.check_unchanged()?;
     Ok(State { replay: Replay::open_written(disk, STORE)?, sources: vec!["backup"], _folder: Box::new(scratch) })
 }
 
