@@ -4,7 +4,6 @@ use super::{Failure, code, login, security};
 use crate::client::blocking::block_on;
 use crate::client::credentials::Identity;
 use crate::client::{Client, Log, Settings};
-use crate::net::dialer::without_user;
 use crate::pflag::Flags;
 
 /// A command line that names a cluster.
@@ -38,7 +37,6 @@ impl Settings {
 
     /// The same settings for the destination of `make-mirror`.
     pub fn for_destination(&self, flags: &Flags, endpoints: Vec<String>) -> Result<Settings, Failure> {
-        let endpoints = Vec::from_iter(endpoints.iter().map(|endpoint| without_user(endpoint)));
         let mut dialing = self.dialing.clone();
         dialing.secure(flags, security::DESTINATION, &endpoints)?;
         Ok(Settings { endpoints, dialing, identity: Identity::read(flags, login::DESTINATION)?, ..self.clone() })

@@ -30,6 +30,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use lockstep_host::net::dialer::without_user;
 use lockstep_proto::mvccpb::KeyValue;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, interval, interval_at};
@@ -110,7 +111,7 @@ pub fn run(context: &mut Context) -> Result<(), Failure> {
     let destination = String::from_utf8_lossy(destination).into_owned();
     let plan = Plan::read(&context.flags)?;
     let source = Client::open(context)?;
-    let endpoints = destination.split(',').map(|endpoint| endpoint.trim().to_string()).collect();
+    let endpoints = destination.split(',').map(|endpoint| without_user(endpoint.trim())).collect();
     let mut settings = source.settings.for_destination(&context.flags, endpoints)?;
     if context.flags.int("max-request-bytes") <= 0 {
         settings.send_bytes_max = usize::MAX;
