@@ -293,7 +293,7 @@ fn an_entry_of_a_list_may_contain_a_comma() {
 fn a_special_space_after_the_first_key_is_blamed_on_its_line() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join(FILE), "# a: b\nname:\u{a0}m1\n\ndata-dir: d\n").unwrap();
-    let error = load_file(dir.path()).err().expect("an error");
+    let error = load_file(dir.path()).expect_err("an error");
     assert!(error.starts_with("c.yml:2: ") && error.contains("U+00A0"), "{error}");
 }
 
