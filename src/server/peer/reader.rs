@@ -52,7 +52,8 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Remote>, kind: StreamKind
         "started stream reader with remote peer"
     );
     let mut refused = String::new();
-    loop {
+    // A removed member's connections linger, but a new process at its address must not be taken for it, or be called.
+    while !shared.handler.is_removed(peer.id()) {
         let dialled = Instant::now();
         let opened = dial(&shared, &peer, kind).await;
         peer.dialled(&shared, kind, opened.is_ok(), opened.as_ref().is_err_and(RequestError::is_refusal));

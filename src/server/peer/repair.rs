@@ -308,11 +308,9 @@ impl PreBootListener {
         let cluster_id = text(headers, &X_ETCD_CLUSTER_ID).and_then(parse_hex).unwrap_or(0);
         let urls = text(headers, &X_PEER_URLS).into_iter().flat_map(|urls| urls.split(','));
         let peer_urls = urls.filter(|url| url.parse::<PeerUrl>().is_ok()).take(MOST_CALLERS).map(str::to_owned);
-        let claim = border::claim_in(headers).unwrap_or_default();
-        // A cluster goes on calling a member for a moment after its removal, although the address is free.
-        let is_removed = claim.peer == Known::Removed && !claim.is_peer_awaited;
-        let caller = Caller { cluster_id, peer_urls: peer_urls.collect(), knows_start: claim.peer == Known::Started };
-        if !is_removed && !caller.peer_urls.is_empty() && self.callers.len() < MOST_CALLERS {
+        let knows_start = border::claim_in(headers).is_some_and(|claim| claim.peer == Known::Started);
+        let caller = Caller { cluster_id, peer_urls: peer_urls.collect(), knows_start };
+        if !caller.peer_urls.is_empty() && self.callers.len() < MOST_CALLERS {
             self.callers.insert(caller);
         }
     }
