@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use lockstep_host::golang::{parse_bool, quote};
+use lockstep_host::os::process::masked;
 
 use crate::flags::Flags;
 use crate::say_error;
@@ -23,7 +24,8 @@ pub(crate) fn check_at(flags: &Flags, index: usize, has_operands: bool) -> Resul
         _ if is_place(word) => Err(refusal(word, "name endpoints in --endpoints, with commas, and a path in its flag")),
         _ if is_blank(word) => Ok(()),
         _ => {
-            say_error(&format!("Warning: the argument {} is ignored", quote(word)));
+            // It may be the second word of a password.
+            say_error(&format!("Warning: the command's argument number {} is ignored", index + 1));
             Ok(())
         }
     }
@@ -35,7 +37,7 @@ pub(crate) fn check_operand(word: &[u8]) -> Result<(), String> {
 }
 
 fn refusal(word: &[u8], remedy: &str) -> String {
-    format!("the argument {} would be ignored: {remedy}", quote(word))
+    format!("the argument {} would be ignored: {remedy}", quote(&masked(b"", word)))
 }
 
 /// Whether a word is what a quoted variable without a value leaves.

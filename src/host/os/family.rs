@@ -11,6 +11,7 @@
 //! error number of its start, and later its wait status. The end of that input tells it that this program has died.
 
 use std::collections::HashSet;
+use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -45,6 +46,9 @@ impl ProcessFamily {
     /// Starts a command without standard input. If this program is killed, the family has `grace` to end. Without a
     /// guard, as where `/proc` is missing, the command is a child of this program.
     pub fn spawn(command: &mut Command, grace: Duration) -> io::Result<(ProcessFamily, CommandWaiter)> {
+        // If the caller of this program has ignored the signal, no child can be waited for.
+        // SAFETY: this installs no handler.
+        unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
         let Some((guard, mut socket)) = spawn_guard(command, grace) else {
             let mut child = command.stdin(Stdio::null()).spawn()?;
             let family = ProcessFamily { command: Pid::from_child(&child), guard: None };
@@ -90,10 +94,9 @@ fn read_number(socket: &mut UnixStream) -> io::Result<i32> {
 }
 
 /// Does not return if this process was started as a guard.
-pub(super) fn serve_as_guard() {
+pub(super) fn serve_as_guard(words: &[OsString]) {
     CAN_GUARD.store(true, Ordering::Relaxed);
-    let words = Vec::from_iter(env::args_os());
-    if let [name, grace_ms, program, args @ ..] = words.as_slice()
+    if let [name, grace_ms, program, args @ ..] = words
         && name == GUARD
     {
         let grace = Duration::from_millis(grace_ms.to_string_lossy().parse().unwrap_or(0));
@@ -108,17 +111,23 @@ fn guard(command: &mut Command, grace: Duration) -> io::Result<()> {
     let mut reporter = socket.try_clone()?;
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(Some(getpid()));
+    // The guard has to outlast the signals that go to the whole process group, or to all processes of a service. The
+    // command inherits no handler, but inherits that a signal is ignored, as under `nohup`.
+    extern "C" fn do_nothing(_: libc::c_int) {}
+    for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGTERM] {
+        // SAFETY: the handler does nothing.
+        unsafe {
+            if libc::signal(signal, do_nothing as *const () as libc::sighandler_t) == libc::SIG_IGN {
+                libc::signal(signal, libc::SIG_IGN);
+            }
+        }
+    }
     let command = match command.stdin(Stdio::null()).spawn() {
         Ok(child) => Pid::from_child(&child),
         Err(why) => return socket.write_all(&(-why.raw_os_error().unwrap_or(libc::EINVAL)).to_be_bytes()),
     };
-    // The guard has to outlast the signals that go to the whole process group, or to all processes of a service. The
-    // command has started, so it inherits neither change.
+    // The command has started, so it stays in the former process group.
     let _ = setpgid(None, None);
-    for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGTERM] {
-        // SAFETY: this installs no handler.
-        unsafe { libc::signal(signal, libc::SIG_IGN) };
-    }
     let _ = socket.write_all(&command.as_raw_nonzero().get().to_be_bytes());
     // This also reaps the adopted processes.
     thread::spawn(move || {

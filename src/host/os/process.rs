@@ -14,7 +14,6 @@ static ARGUMENTS: OnceLock<Vec<OsString>> = OnceLock::new();
 ///
 /// No other thread may run yet, because this sets a variable.
 pub unsafe fn begin() -> &'static [OsString] {
-    super::family::serve_as_guard();
     // Otherwise glibc reads only a name's first line in `/etc/hosts`. Go reads all.
     if std::env::var_os("RESOLV_MULTI").is_none() {
         // SAFETY: the caller has promised that nothing reads the environment.
@@ -26,6 +25,8 @@ pub unsafe fn begin() -> &'static [OsString] {
         // Without `/proc`, there is no way to do this.
         let _ = overwrite_arguments(&line, &shown);
     }
+    // A guard's arguments have those of its command, so it hides their secrets first.
+    super::family::serve_as_guard(arguments());
     arguments()
 }
 
@@ -35,10 +36,13 @@ pub fn arguments() -> &'static [OsString] {
 }
 
 /// The value of a flag, with an `x` for each byte of a secret.
-pub(crate) fn masked(flag: &[u8], value: &[u8]) -> Vec<u8> {
+pub fn masked(flag: &[u8], value: &[u8]) -> Vec<u8> {
     let after = |byte, from: usize| Some(from + value[from..].iter().position(|it| *it == byte)? + 1);
     // A value may be a list of URLs.
-    let starts = Vec::from_iter((0..value.len()).filter(|at| value[*at..].starts_with(b"://")).map(|at| at + 3));
+    let mut starts = Vec::from_iter((0..value.len()).filter(|at| value[*at..].starts_with(b"://")).map(|at| at + 3));
+    if starts.is_empty() && flag.ends_with(b"endpoints") {
+        starts.push(0);
+    }
     let in_url = |(nth, start): (usize, &usize)| {
         let end = starts.get(nth + 1).copied().unwrap_or(value.len());
         Some(after(b':', *start)?..value[..end].iter().rposition(|it| *it == b'@')?)

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{Read, Write};
+use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
 use crate::util::cluster::Cluster;
@@ -132,4 +133,18 @@ fn secrets_are_in_neither_the_process_list_nor_the_debug_output() {
         holder.signal(libc::SIGTERM);
         eventually("the release", || ctl.ok("--user root:hunter2 get name/ --prefix").is_empty());
     }
+    // The command's parent has the command's arguments. Some callers ignore SIGCHLD, and children inherit that.
+    let mut lock = ctl.command("--user root:hunter2 lock name -- sh -c");
+    lock.args(["cat /proc/$PPID/cmdline >&2", "--user", "root:hunter2"]);
+    // SAFETY: `signal` may be called between fork and exec.
+    unsafe {
+        lock.pre_exec(|| {
+            libc::signal(libc::SIGCHLD, libc::SIG_IGN);
+            Ok(())
+        })
+    };
+    let mut holder = process::start(lock);
+    assert!(holder.wait_end().success());
+    let line = holder.log();
+    assert!(line.contains("root:x") && !line.contains("hunter2"), "{line}");
 }
