@@ -110,7 +110,9 @@ fn next(next: &Next, access: &str) -> String {
                 let command = format!("{} import --prepare --data-dir DIR", at(endpoint));
                 format!("on its machine, run `{command}`, then ")
             });
-            format!("exchange {member}: {prepare}stop etcd, import its directory, start lockstepd with the same flags")
+            // An etcd shows neither its variables nor its configuration file.
+            let steps = "run `pki check` on its settings, stop etcd, import its directory, start lockstepd with them";
+            format!("exchange {member}: {prepare}{steps}")
         }
         Next::Exchange { member, leads: Some(Leader { endpoint, successor }), .. } => {
             let command = format!("{} move-leader {successor:x}", at(endpoint));
