@@ -82,7 +82,7 @@ pub(super) fn origins(text: &str) -> Result<std::collections::BTreeSet<String>, 
         }
         // Desktop applications have origins such as `tauri://localhost` and `file://`.
         Ok(page) if page.has_authority() && ["", "/"].contains(&page.path()) => {
-            Ok(format!("{}://{}", page.scheme(), page.authority().to_ascii_lowercase()))
+            Ok(format!("{}://{}", page.scheme(), page.authority()))
         }
         // etcd's errors, and its URLs of sockets.
         _ => url::Url::parse(item).map(|url| url.to_string()),

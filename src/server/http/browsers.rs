@@ -24,7 +24,7 @@ impl Access {
             return Some(HeaderValue::from_static("*"));
         }
         let origin = headers.get(header::ORIGIN)?;
-        self.origins.contains(&origin.to_str().ok()?.to_ascii_lowercase()).then(|| origin.clone())
+        self.origins.contains(origin.to_str().ok()?).then(|| origin.clone())
     }
 
     /// Why a request is refused whose origin `--cors` does not name.
