@@ -293,11 +293,14 @@ fn serve_stream(shared: Arc<Shared>, request: &Request<Incoming>, path: &str, re
         return *answer;
     }
     let mut answer = match open_stream(&shared, request.headers(), path, remote) {
-        Ok(stream) => Response::new(Answer::Stream(Box::new(stream))),
+        Ok(stream) => {
+            let mut answer = Response::new(Answer::Stream(Box::new(stream)));
+            answer.headers_mut().insert(super::older::X_RELEASE, HeaderValue::from_static(lockstep_core::VERSION));
+            answer
+        }
         Err(answer) => *answer,
     };
     answer.headers_mut().insert(X_SERVER_VERSION, shared.identity.server_version.clone());
-    answer.headers_mut().insert(super::older::X_RELEASE, HeaderValue::from_static(lockstep_core::VERSION));
     with_cluster_id(&shared, answer)
 }
 
