@@ -193,27 +193,23 @@ fn compactions_work_in_portions() {
     }
 }
 
-/// Each commit writes ten times as much as the log does for a put.
+/// Operators restore from copies of the store alone.
 #[test]
-fn a_quiet_member_commits_every_few_seconds_unless_the_interval_is_set() {
+fn a_quiet_member_commits_a_single_write_soon() {
     const COMMITS: &str = "etcd_disk_backend_commit_duration_seconds_count";
-    for flags in [&[][..], &["--backend-batch-interval=100ms"]] {
-        let cluster = Cluster::start_with(Kind::Lockstepd, 1, flags).unwrap();
-        let (client, member) = (cluster.client(0), &cluster.members[0]);
-        let commits = || Page::of(&member.client_url()).value(COMMITS);
-        member.wait_for_version();
-        let waits = (0..3).map(|_| {
-            let (before, began) = (commits(), Instant::now());
-            client.set("key", b"value");
-            eventually("the store commits", || commits() > before);
-            began.elapsed()
-        });
-        // The first commits may be those of the start, and a busy machine delays any of them.
-        let waits: Vec<Duration> = waits.collect();
-        let is_late = |wait: &Duration| *wait >= Duration::from_secs(5);
-        let is_right = if flags.is_empty() { waits.iter().any(is_late) } else { !waits.iter().all(is_late) };
-        assert!(is_right, "{flags:?}: {waits:?}");
-    }
+    let cluster = Cluster::lockstep(1, &[]);
+    let (client, member) = (cluster.client(0), &cluster.members[0]);
+    let commits = || Page::of(&member.client_url()).value(COMMITS);
+    member.wait_for_version();
+    let wait = |_| {
+        let (before, began) = (commits(), Instant::now());
+        client.set("key", b"value");
+        eventually("the store commits", || commits() > before);
+        began.elapsed()
+    };
+    // The first commits may be those of the start, and a busy machine delays any of them.
+    let waits = Vec::from_iter((0..5).map(wait).skip(2));
+    assert!(waits.iter().any(|wait| *wait < Duration::from_secs(4)), "{waits:?}");
 }
 
 /// The store is committed after an interval, or earlier if there are many changes.
