@@ -39,9 +39,11 @@ impl View {
         self.skipped().iter().fold(rev, |rev, skipped| if skipped.contains(&rev) { skipped.end } else { rev })
     }
 
-    /// `rev` is the revision that a request names.
+    /// `rev` is the revision that a request names. That of a bump is skipped, too, but clients are told it as the
+    /// compact revision, and read it.
     pub(super) fn refuse_skipped(&self, rev: i64) -> Result<(), Error> {
-        if rev > 0 && self.after_skipped(rev) != rev { Err(Error::Compacted) } else { Ok(()) }
+        let is_skipped = rev > 0 && rev != self.stamp().compact_rev && self.after_skipped(rev) != rev;
+        if is_skipped { Err(Error::Compacted) } else { Ok(()) }
     }
 }
 

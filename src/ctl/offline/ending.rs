@@ -56,7 +56,7 @@ impl Ending {
             Plan::Keep if revision > restored => (revision, Raised::ByAmount),
             Plan::Keep => (revision.max(1), Raised::No),
         };
-        let warning = width_warning(restored, revision).filter(|_| raised == Raised::BySkip);
+        let warning = width_warning(restored, revision);
         Summary { cluster_id: self.owner.cluster_id, members, revision, raised, warning, stops_old_members: false }
     }
 }

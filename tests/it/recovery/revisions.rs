@@ -151,7 +151,8 @@ fn a_bump_is_a_lower_bound_unless_the_revision_is_kept() {
         assert!(said.contains("32 bits"), "{said}");
         cluster.start_all();
         let client = cluster.client(0);
-        assert_eq!(read_at(&client, SAVED), Err(COMPACTED.into()));
+        assert_eq!([SAVED, SAVED + 10].map(|at| read_at(&client, at)), [Err(COMPACTED.into()), Ok("saved".into())]);
+        assert!(Ctl::of(&cluster).ok("history key").contains("saved"));
         assert!([SAVED + 10, seen].iter().all(|seen| compaction_after(&client, *seen) > *seen));
         seen = client.set("other", "");
         cluster.members[0].kill();

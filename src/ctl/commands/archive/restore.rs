@@ -99,7 +99,7 @@ fn run(context: &mut Context) -> Result<(), Failure> {
             let beside = output.part().map(|part| part.parent().filter(|it| !it.as_os_str().is_empty()));
             let above = beside.map_or_else(std::env::temp_dir, |folder| folder.unwrap_or(Path::new(".")).to_owned());
             let restored =
-                restore::to_snapshot(&bucket, &plan, bump, (&above, output.file()), &mut show).map_err(failed)?;
+                restore::to_snapshot(&bucket, &plan, &all, bump, (&above, output.file()), &mut show).map_err(failed)?;
             say = output.info_printer();
             output.finish().map_err(failed)?;
             (restored, None)

@@ -41,10 +41,21 @@ pub(crate) fn seen(all: &[Contents]) -> i64 {
     all.iter().map(|one| one.newest.revision).max().unwrap_or(0)
 }
 
-fn bump(store: &mut Store, amount: i64) -> Result<Restored, Error> {
+/// The last revision of the plan's timeline.
+fn last_revision(plan: &Plan, all: &[Contents]) -> i64 {
+    all.iter().find(|one| one.timeline == plan.timeline).map_or(0, |one| one.newest.revision)
+}
+
+/// A bump must pass `used`, which is 0 if a skip is sure to follow.
+fn bump(store: &mut Store, amount: i64, used: i64) -> Result<Restored, Error> {
     let (index, revision) = (store.consistent_index(), store.revision());
     let new_revision = revision.saturating_add(amount);
     if new_revision > revision {
+        if new_revision <= used {
+            return Err(Error::Refused(format!(
+                "--bump-revision is too small: clients may have seen revisions up to {used}, which would be used again"
+            )));
+        }
         store.raise_revision(new_revision).map_err(store::Error::from)?;
     }
     Ok(Restored { index, revision, new_revision })
@@ -85,11 +96,13 @@ pub(crate) fn to_successor(
 pub(crate) fn to_snapshot(
     bucket: &dyn Bucket,
     plan: &Plan,
+    all: &[Contents],
     bump_revision: i64,
     (above, out): (&Path, impl Write),
     say: &mut dyn FnMut(Event<'_>),
 ) -> Result<Restored, Error> {
-    let change = |store: &mut Store| Ok::<_, Error>((bump(store, bump_revision)?, alarms::disarm(store)?));
+    let used = last_revision(plan, all);
+    let change = |store: &mut Store| Ok::<_, Error>((bump(store, bump_revision, used)?, alarms::disarm(store)?));
     let ((restored, notes), (mut store, _backend)) =
         rebuild_temporarily(bucket, plan, above, say, |replay| replay.change(change))?;
     notes.iter().for_each(|note| say(Event::Note(note)));
@@ -115,7 +128,8 @@ fn make_directory(
     let replaced = check_lost.map(|_| history()).transpose()?;
     let unfinished = Unfinished::begin(&request.data_dir, request.wal_dir.as_deref())?;
     let new_cluster = |store: &mut Store| {
-        let (restored, notes) = (bump(store, request.bump_revision)?, alarms::disarm(store)?);
+        let used = if request.keep_revision { last_revision(plan, all) } else { 0 };
+        let (restored, notes) = (bump(store, request.bump_revision, used)?, alarms::disarm(store)?);
         // The previous release computes the same state, so that members which it restores agree.
         let disarmed = if notes.is_empty() { "" } else { "/disarmed" };
         let state = format!("/{:x}/{}/{}{disarmed}", plan.timeline.id, restored.index, restored.new_revision);

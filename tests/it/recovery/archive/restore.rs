@@ -253,6 +253,7 @@ fn a_missing_or_damaged_object_is_named_and_nothing_is_left_behind() {
         ("--to-time 2020-01-01T00:00:00Z", "cannot be restored"),
         ("--to-time 14:30", "has no date"),
         ("--to-time 1s␣ago --to-revision 2", "exclude each other"),
+        ("--to-revision 2 --bump-revision 2 --mark-compacted --keep-revision", "revisions up to 4, which would be"),
         ("--timeline 7", "has no timeline 7"),
         ("--name other", "initial cluster"),
         ("--data-dir archive", "name a new directory"),
