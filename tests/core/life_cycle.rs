@@ -150,7 +150,7 @@ fn member() -> (MemDisk, Files) {
 fn peers(has_force_flag: Option<bool>) -> Peers {
     let peer_urls = vec!["2".into(), "3".into()];
     let advertised = Vec::from_iter(has_force_flag.map(|_| "a name of 1".into()));
-    Peers { member_id: 1, cluster_id: 7, peer_urls, is_aside: false, has_force_flag, advertised }
+    Peers { member_id: 1, cluster_id: 7, peer_urls, has_force_flag, advertised, ..Peers::default() }
 }
 
 fn examine(files: &Files, force: Force, url: &str) -> Start {

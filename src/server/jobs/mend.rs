@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockstep_core::member::life_cycle::force::spends_flag;
+use lockstep_core::member::life_cycle::force::{PartnerWatch, spends_flag};
 use lockstep_core::member::life_cycle::old_copy_reason;
 use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::guard::Local;
@@ -26,6 +26,9 @@ use crate::peer::repair::{Asker, listen_to};
 use crate::pool::beat;
 use crate::pool::blocking::run_blocking;
 use crate::telemetry::repairs::Repair;
+
+/// The pause between two looks at the connection to the only other voter.
+const PARTNER_PAUSE: Duration = Duration::from_millis(100);
 
 /// Starts the program again, so that it repairs this cause before its boot. Returns if that is not possible.
 pub(crate) type Restart = Arc<dyn Fn(Cause, &str) + Send + Sync>;
@@ -99,26 +102,45 @@ pub(crate) async fn run(node: Arc<Node>, transport: Transport, files: Files, res
 }
 
 /// Keeps the files from which a damaged member learns its history and its peers. Runs until the member stops.
-pub(crate) async fn keep_notes(node: Arc<Node>, files: Files, has_force_flag: bool, advertised: Vec<String>) {
+pub(crate) async fn keep_notes(
+    node: Arc<Node>,
+    transport: Transport,
+    files: Files,
+    has_force_flag: bool,
+    advertised: Vec<String>,
+) {
     let (mut memberships, mut stopping) = (node.watch_membership(), node.watch_stopping());
+    let mut partner = PartnerWatch::default();
     loop {
         let membership = memberships.borrow_and_update().clone();
+        let is_spent = has_force_flag && spends_flag(node.member_id, &membership);
+        let is_connected = |id| transport.active_since(id).is_some();
+        let has_outlived_partner = is_spent && partner.has_outlived(node.member_id, &membership, is_connected);
         if membership.member(node.member_id).is_some() {
-            let peers = Peers::of(node.member_id, node.cluster_id, &membership);
-            let is_spent = has_force_flag && spends_flag(node.member_id, &membership);
-            let peers = Peers { has_force_flag: Some(is_spent), advertised: advertised.clone(), ..peers };
-            let (own, files) = (node.clone(), files.clone());
+            let peers = Peers {
+                has_force_flag: Some(is_spent),
+                has_outlived_partner,
+                advertised: advertised.clone(),
+                ..Peers::of(node.member_id, node.cluster_id, &membership)
+            };
+            let (own, files, history) = (node.clone(), files.clone(), membership.history());
             let note = move || {
                 // After this look, the disk refuses to write into a volume that was mounted over the directory.
                 own.upkeep.look_for_files();
-                files.set_history(membership.history()).and_then(|()| files.set_peers(&peers))
+                files.set_history(history).and_then(|()| files.set_peers(&peers))
             };
             if let Ok(Err(error)) = run_blocking(note).await {
                 warn!(%error, "failed to note the peers for a repair; a damaged member would ask those of its flags");
             }
         }
+        let partner_changes = async {
+            while partner.has_outlived(node.member_id, &membership, is_connected) == has_outlived_partner {
+                sleep(PARTNER_PAUSE).await;
+            }
+        };
         tokio::select! {
             _ = memberships.changed() => {}
+            () = partner_changes, if is_spent => {}
             _ = stopping.wait_for(|stopping| *stopping) => return,
         }
     }

@@ -282,7 +282,8 @@ impl Running {
             tokio::spawn(mend::run(node.clone(), self.transport.clone(), self.files.clone(), self.restart.clone()));
         }
         let advertised = strings(&config.initial_advertise_peer_urls);
-        tokio::spawn(mend::keep_notes(node.clone(), self.files.clone(), self.settings.force_new_cluster, advertised));
+        let (transport, files) = (self.transport.clone(), self.files.clone());
+        tokio::spawn(mend::keep_notes(node.clone(), transport, files, self.settings.force_new_cluster, advertised));
         tokio::spawn(rivals::watch(node.clone(), self.files.clone()));
         tokio::spawn(v2_expiry::run(node.clone()));
         tokio::spawn(releases::look_after(node.clone(), self.exclude.clone()));

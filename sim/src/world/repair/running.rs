@@ -1,7 +1,7 @@
 //! What a running member does for its repair: carries out the actions of the core's [`Rounds`].
 
 use lockstep_core::member::boot::STORE_PATH;
-use lockstep_core::member::life_cycle::force::spends_flag;
+use lockstep_core::member::life_cycle::force::{PartnerWatch, spends_flag};
 use lockstep_core::member::life_cycle::{Ending, record_stop};
 use lockstep_core::member::membership::history::History;
 use lockstep_core::member::membership::{Member, reconfigure};
@@ -29,6 +29,7 @@ const UNASKED: &str = "the rows of a connected peer are not fetched";
 pub(super) struct Keeper {
     rounds: Rounds,
     noted: Option<(History, Peers)>,
+    partner: PartnerWatch,
     /// Whether it is a learner that has rejoined. As in a server, a process finds that out once, which is costly.
     aspires: Option<bool>,
     /// The peers that have answered in this round with an intact store; `None` if rows would suffice.
@@ -135,8 +136,12 @@ impl Simulation {
         let running = site.running(id).filter(|_| site.has_guards || flags.auto_repair)?;
         let (local, membership) = (running.local, running.membership());
         membership.member(local.member_id)?;
+        let is_spent = running.has_force_flag && spends_flag(local.member_id, membership);
+        let partner = &mut self.repairs.keepers.get_mut(&id)?.partner;
+        let is_connected = |peer| running.streams.contains_key(&peer);
         let peers = Peers {
-            has_force_flag: Some(running.has_force_flag && spends_flag(local.member_id, membership)),
+            has_force_flag: Some(is_spent),
+            has_outlived_partner: is_spent && partner.has_outlived(local.member_id, membership, is_connected),
             advertised: vec![peer_url(site.machines[&id].home)],
             ..Peers::of(local.member_id, local.cluster_id, membership)
         };

@@ -68,8 +68,8 @@ pub enum Cluster {
     Ahead,
     /// Another survivor was forced, or is about to be.
     Rival,
-    /// The last process has run with the flag in a cluster of several, at the same URLs. If that cluster has two
-    /// voters, the other one answers.
+    /// The last process has run with the flag in a cluster of several, at the same URLs. If it has outlived
+    /// the only other voter, that one answers again.
     Spent,
     /// Likewise, but at other URLs, where nothing runs now, and a majority runs. The member has moved, or is a copy of
     /// a stopped one.

@@ -3,7 +3,8 @@
 //! A force drops each write that this member lacks, and stops the peers that reach it. So it must be the only way on:
 //!
 //! * The flag is *spent* once the member has run with it in a cluster of several, until one start without it. But
-//!   one of two voters has every acknowledged write, so its spent flag is ignored only while the other one answers.
+//!   one of two voters has every acknowledged write if it has outlived the other one, its *partner*. Its spent flag is
+//!   then ignored only while the partner answers. The partner of a voter that has ended first may have been forced.
 //! * No force happens beside a majority, a leader or a longer log.
 //! * Of two *rivals*, which are survivors of one cluster that are both forced, only one serves. Each shows its [`Bid`]
 //!   before it asks, so at least one of them sees the other. Rivals that could not meet then do so later: a forced
@@ -65,6 +66,13 @@ pub struct Runner {
     pub log_end: Option<LogEnd>,
 }
 
+/// Tells a running member whether it has outlived its partner.
+#[derive(Debug, Default)]
+pub struct PartnerWatch {
+    /// The partner to which this process has been connected.
+    met: Option<u64>,
+}
+
 /// What the files and the flags say about a member that is to be forced, or was forced and is still alone.
 #[derive(Clone, Debug)]
 pub(super) struct Survivor {
@@ -76,8 +84,25 @@ pub(super) struct Survivor {
     advertised: (Vec<String>, Vec<String>),
     has_flag: bool,
     is_restored: bool,
-    /// The ID of the other voter, if the flag is spent and no write can have been acknowledged without this member.
+    /// The ID of the partner, if the flag is spent and no write can have been acknowledged without this member.
     partner: Option<u64>,
+}
+
+impl PartnerWatch {
+    /// Whether this process has had a connection to the partner, and has lost it.
+    pub fn has_outlived(
+        &mut self,
+        member_id: u64,
+        membership: &Membership,
+        is_connected: impl Fn(u64) -> bool,
+    ) -> bool {
+        let Some(partner) = partner_in(membership, member_id) else { return false };
+        let is_connected = is_connected(partner);
+        if is_connected {
+            self.met = Some(partner);
+        }
+        !is_connected && self.met == Some(partner)
+    }
 }
 
 impl Bid {
@@ -125,12 +150,17 @@ pub fn spends_flag(member_id: u64, membership: &Membership) -> bool {
     others().count() > 1 || others().any(|member| membership.has_run(member.id))
 }
 
-/// The other voter, if this member is one of two in its store, and no later entry of its log changes that.
+/// The other voter, if this member is one of two.
+fn partner_in(membership: &Membership, member_id: u64) -> Option<u64> {
+    match Vec::from_iter(membership.voters().map(|voter| voter.id))[..] {
+        [own, other] | [other, own] if own == member_id => Some(other),
+        _ => None,
+    }
+}
+
+/// The partner in the store, unless a later entry of the log changes the members.
 fn partner_of(files: &Files, Remains { member_id, membership, applied, last_index, .. }: &Remains) -> Option<u64> {
-    let partner = match Vec::from_iter(membership.voters().map(|voter| voter.id))[..] {
-        [own, other] | [other, own] if own == *member_id => other,
-        _ => return None,
-    };
+    let partner = partner_in(membership, *member_id)?;
     let (log, mut next) = (files.log()?, applied + 1);
     while next <= *last_index {
         let entries =
@@ -164,6 +194,8 @@ impl Survivor {
         };
         let Remains { member_id, cluster_id, membership, .. } = &remains;
         let is_spent = force == Force::Flag && noted.is_force_spent(history) && !mutation!(SpentForceObeyed);
+        // A marker says that the files lack something, or that the cluster has gone on without them.
+        let has_all_writes = is_spent && noted.has_outlived_partner && marker == Marker::None;
         let Peers { peer_urls: noted_urls, advertised, .. } = noted;
         let listed = membership.member(*member_id).map_or(advertised.clone(), |own| own.peer_urls.clone());
         let others = membership.members().filter(|it| it.id != *member_id).flat_map(|it| it.peer_urls.clone());
@@ -182,8 +214,7 @@ impl Survivor {
             advertised: (applicant.peer_urls.clone(), advertised),
             has_flag: force != Force::Off,
             is_restored,
-            // A marker says that the files lack something, or that the cluster has gone on without them.
-            partner: (is_spent && marker == Marker::None).then(|| partner_of(files, &remains)).flatten(),
+            partner: has_all_writes.then(|| partner_of(files, &remains)).flatten(),
         };
         (!survivor.peer_urls.is_empty()).then_some(survivor)
     }

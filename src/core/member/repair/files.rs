@@ -65,6 +65,10 @@ pub struct Peers {
     /// Release 0.5.0 does not tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub has_force_flag: Option<bool>,
+    /// With a spent flag: the only other voter [was gone](crate::member::life_cycle::force::PartnerWatch) before the
+    /// last process ended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_outlived_partner: bool,
     /// The peer URLs in the flags of the last process. The cluster may list other ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub advertised: Vec<String>,

@@ -6,9 +6,13 @@ Source: github.com/ClusterLabs/resource-agents, heartbeat/podman-etcd.
 """
 
 import json
+import time
 
 from cluster import Cluster
 from machine import Machine, peer_list
+
+# The agent acts only once the peer is fenced, which takes much longer than this.
+FENCING_S = 2
 
 
 def start(machine: Machine, members: list[Machine], state: str, bump: int = 0) -> None:
@@ -35,6 +39,7 @@ def fail_over(cluster: Cluster) -> None:
     peer.kill()
     cluster.members.remove(peer)
     cluster.wait_until_leaderless(survivor)
+    time.sleep(FENCING_S)
     survivor.kill()
     cluster.expect_compaction()
     start(survivor, [survivor], "new", bump=index // 5 or 10**9)

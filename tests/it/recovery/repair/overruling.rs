@@ -63,19 +63,25 @@ fn a_left_over_flag_loses_no_write_after_a_power_cut() {
 }
 
 #[test]
-fn one_of_two_voters_ignores_a_left_over_flag_only_while_the_other_one_answers() {
+fn one_of_two_voters_obeys_a_left_over_flag_only_if_it_has_outlived_the_other_one() {
     let mut cluster = Cluster::lockstep(2, &[FORCE]);
+    let note = cluster.members[0].data_dir.join("member/peers.json");
+    let noted = |text: &str| std::fs::read_to_string(&note).is_ok_and(|it| it.contains(text));
+    eventually("the note", || noted(r#""has_force_flag":true"#));
     cluster.set(1, "paid", "");
-    cluster.members[0].terminate();
-    cluster.members[0].restart();
-    assert!(cluster.members[0].log().contains("ignored --force-new-cluster"));
+    // The second one may have been forced after the first had ended.
+    cluster.members.iter_mut().for_each(Process::kill);
+    cluster.members[0].spawn();
+    cluster.members[0].wait_for_log("ignored --force-new-cluster");
+    unforce(&mut cluster.members[1]);
+    cluster.members[1].restart();
+    cluster.set(0, "later", "");
     assert_eq!(members(&cluster).len(), 2);
 
     cluster.members[1].kill();
-    cluster.members[0].terminate();
+    eventually("the note", || noted(r#""has_outlived_partner":true"#));
     cluster.members[0].restart();
     assert!(members(&cluster).len() == 1 && cluster.value(0, "paid").is_some());
-    assert_refuses(&mut cluster.members[1], "was forced too");
 }
 
 #[test]
