@@ -152,9 +152,10 @@ fn a_bump_is_a_lower_bound_unless_the_revision_is_kept() {
         cluster.start_all();
         let client = cluster.client(0);
         assert_eq!([SAVED, SAVED + 10].map(|at| read_at(&client, at)), [Err(COMPACTED.into()), Ok("saved".into())]);
-        assert!(Ctl::of(&cluster).ok("history key").contains("saved"));
         assert!([SAVED + 10, seen].iter().all(|seen| compaction_after(&client, *seen) > *seen));
-        seen = client.set("other", "");
+        seen = client.set("key", "later");
+        let listed = Ctl::of(&cluster).ok("history key");
+        assert_eq!(["saved", "later"].map(|value| listed.matches(value).count()), [1, 1], "{listed}");
         cluster.members[0].kill();
     }
     // Some managers force each restored member.

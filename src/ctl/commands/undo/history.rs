@@ -72,6 +72,8 @@ struct Feed {
     /// All events up to this revision were read.
     reached: i64,
     events: VecDeque<Written>,
+    /// The value that a compaction has left. It becomes an event once a watch has passed, because a skip may follow.
+    oldest: Option<Written>,
 }
 
 fn history(context: &mut Context) -> Result<(), Failure> {
@@ -105,6 +107,7 @@ fn in_cluster(client: Client, flags: &Flags, selection: &Selection, list: &mut L
         request: WatchCreateRequest { key: key.to_vec(), range_end: end.to_vec(), ..Default::default() },
         reached: since,
         events: VecDeque::new(),
+        oldest: None,
     }));
     let (mut clocks, mut stages, mut printed) = (Clocks::read(&client, false), Stages::default(), None);
     while printed < Some(until) {
@@ -235,6 +238,7 @@ impl Feed {
                 End::Reached(revision) => self.reached = revision,
                 End::Compacted(revision) => return Ok(Some(revision)),
             }
+            self.oldest.take().into_iter().for_each(|oldest| self.events.push_front(oldest));
         }
         Ok(None)
     }
@@ -245,9 +249,9 @@ impl Feed {
         self.reached = compacted - 1;
         if self.request.range_end.is_empty() {
             let key = self.request.key.clone().into();
-            let oldest = client.range(RangeRequest { key, revision: compacted, ..Default::default() })?.kvs.into_iter();
-            let oldest = oldest.filter(|kv| kv.mod_revision < compacted);
-            self.events.extend(oldest.map(|kv| Written::new(kv, false)));
+            let mut oldest =
+                client.range(RangeRequest { key, revision: compacted, ..Default::default() })?.kvs.into_iter();
+            self.oldest = oldest.find(|kv| kv.mod_revision < compacted).map(|kv| Written::new(kv, false));
         }
         Ok(())
     }
