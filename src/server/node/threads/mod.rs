@@ -44,7 +44,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant as StdInstant};
 
 use lockstep_core::member::apply::Input as ApplyInput;
-use lockstep_core::member::driver::{Received, Stages, ToApply, ToBackend, ToConsensus, ToLog};
+use lockstep_core::member::driver::{Notice, Output, Received, Stages, ToApply, ToBackend, ToConsensus, ToLog};
 use lockstep_core::member::raft::Input;
 use lockstep_core::ports::clock::{Clock, Instant};
 use lockstep_core::ports::network::Network;
@@ -181,6 +181,12 @@ impl MemberThreads {
         fatal: Fatal,
     ) -> MemberThreads {
         let Stages { consensus, log, apply, backend, first, .. } = stages;
+        // A restored member looks for alarms once, and may do so before the apply thread has delivered anything.
+        for output in &first {
+            if let Output::Clients(Notice::Alarms(alarms)) = output {
+                node.space.set_alarms(alarms.clone());
+            }
+        }
         let (to_log, log_inbox) = queue();
         let (to_backend, backend_inbox) = queue();
         let (to_spares, spares_inbox) = channel::<Spare>();
