@@ -825,7 +825,7 @@ fn is_log(line: &str) -> bool {
         || ["\tinfo\t", " [INFO] ", " [WARNING] "].iter().any(|level| line.contains(level))
         || WARNING
             .iter()
-            .chain(&["New cluster: ", "New revision: ", "Old members: "])
+            .chain(&["New cluster: ", "New revision: ", "Warning: once the cluster serves", "Old members: "])
             .any(|start| line.starts_with(start))
 }
 
