@@ -12,7 +12,7 @@ use crate::client::{Client, block_on};
 /// Follows the other settings of a new replica.
 pub(crate) const SETTING: &str = "ETCD_REPLICA=\"true\"\n";
 
-/// An etcd and an earlier release know of none.
+/// An etcd knows of none.
 #[derive(Default)]
 pub(crate) struct Replicas {
     pub ids: Vec<u64>,
@@ -32,7 +32,7 @@ pub(crate) async fn list(client: &Client, deadline: Instant) -> Result<(MemberLi
     client.call(deadline, Retry::No, MemberListRequest { linearizable: false }, ask).await
 }
 
-/// An etcd and an earlier release add an ordinary learner, whose role is known from its first start on.
+/// An etcd adds an ordinary learner, whose role is known from its first start on.
 pub(crate) fn add(client: &Client, peer_ur_ls: Vec<String>) -> Result<MemberAddResponse, Failure> {
     let send = async |channel, request| {
         let mut request = tonic::Request::new(request);

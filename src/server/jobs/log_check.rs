@@ -54,7 +54,7 @@ async fn run(node: Arc<Node>, transport: Transport, log: wal::Reader, at_boot: E
     }
 }
 
-/// `None` if the leader is an etcd or an earlier release.
+/// `None` if the leader is an etcd.
 async fn compare(transport: &Transport, log: &wal::Reader, leader: u64, end: End) -> Result<Option<Finding>, String> {
     let (sample, log): (Option<Sample>, _) = (transport.log_sample(leader, end).await?, log.clone());
     run_blocking(move || sample.map(|sample| sample.compare(&log, end))).await.map_err(|error| error.to_string())

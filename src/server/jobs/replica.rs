@@ -43,7 +43,7 @@ pub(crate) async fn keep_role(node: Arc<Node>, name: String, client_urls: Vec<St
         } else if unaware != before {
             warn!(
                 members = unaware.join(", "),
-                "these members may run etcd or an earlier release, and then take this replica for an ordinary learner: \
+                "these members may run etcd, and then take this replica for an ordinary learner: \
                  it counts against their --max-learners, and their --auto-promote-learners gives it a vote"
             );
         }
@@ -86,7 +86,7 @@ pub(crate) async fn check_returns(
         let connected = Vec::from_iter(voters.iter().filter_map(|voter| transport.unbroken_since(voter.id)));
         let have_stayed = connected.iter().filter(|since| Some(**since) <= checked_at).count();
         let is_due = 2 * have_stayed <= voters.len() && 2 * connected.len() > voters.len();
-        // The answer of an etcd or an earlier release may lack the newest writes.
+        // The answer of an etcd may lack the newest writes.
         let applies =
             replica::is_replica(&membership, node.member_id) && replica::unaware(&membership).next().is_none();
         if is_due && applies && node.confirm().await.is_ok() {

@@ -1,5 +1,5 @@
 //! `GET /lockstep/log/COMMIT/LAST`: a follower asks its leader for a [`Sample`] of the log. The answer has no keys and
-//! no values. An etcd or an earlier release answers 404.
+//! no values. An etcd answers 404.
 
 use http::{Method, Response, StatusCode};
 use lockstep_core::member::jobs::log_check::{End, Sample};

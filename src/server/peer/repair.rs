@@ -194,7 +194,7 @@ pub(crate) async fn listen_to(dialer: &Dialer, urls: &[String]) -> Heard {
     Heard::Silent
 }
 
-/// The members that `member` knows, if it runs at its URLs with this history. An etcd or an earlier release does not
+/// The members that `member` knows, if it runs at its URLs with this history. An etcd does not
 /// tell which member it is.
 pub(crate) async fn known_to(dialer: &Dialer, member: &Member, history: History) -> Option<Vec<Member>> {
     for url in member.peer_urls.iter().filter_map(|url| url.parse::<PeerUrl>().ok()) {
@@ -208,7 +208,7 @@ pub(crate) async fn known_to(dialer: &Dialer, member: &Member, history: History)
     None
 }
 
-/// The report at the first of a member's URLs that answers. An etcd or an earlier release counts as `assumed`.
+/// The report at the first of a member's URLs that answers. An etcd counts as `assumed`.
 pub(crate) async fn ask_for_report(dialer: &Dialer, urls: &[String], assumed: Report) -> Option<Report> {
     for url in urls.iter().filter_map(|url| url.parse::<PeerUrl>().ok()) {
         match get(dialer, &url, REPORT_PATH, 2 * LOOK_LIMIT).await {
@@ -231,9 +231,7 @@ pub(crate) async fn ask_for_log_end(dialer: &Dialer, url: &str) -> Reply {
 
 fn declined(error: RequestError) -> Declined {
     match error {
-        RequestError::Refused { status: StatusCode::NOT_FOUND, .. } => {
-            Declined::Never("it is an etcd, or an earlier release".to_owned())
-        }
+        RequestError::Refused { status: StatusCode::NOT_FOUND, .. } => Declined::Never("it is an etcd".to_owned()),
         RequestError::Refused { status: StatusCode::NOT_IMPLEMENTED, body } => Declined::Never(body),
         RequestError::Refused { status: StatusCode::SERVICE_UNAVAILABLE, body } => Declined::Later(body),
         RequestError::Removed => Declined::Never(error.to_string()),

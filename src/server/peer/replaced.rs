@@ -2,7 +2,7 @@
 //! stop.
 //!
 //! Those dial only each other, so after their return they would elect a leader, and acknowledge writes. The mark names
-//! one history, so another cluster at these URLs is not affected. An etcd or an earlier release answers 404.
+//! one history, so another cluster at these URLs is not affected. An etcd answers 404.
 
 use std::time::Duration;
 

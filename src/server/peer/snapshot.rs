@@ -17,7 +17,7 @@
 //!    * A member that answers this request gets the rows as they are stored, in one pass (`src/core/mvcc/transfer/`).
 //!      If the transfer breaks, the receiver keeps the rows for as long as its process runs. The next transfer sends
 //!      only the rest, even if it comes from another leader.
-//!    * An etcd or an older release gets an etcd database followed by its SHA-256. This takes two passes, the first of
+//!    * An etcd gets an etcd database followed by its SHA-256. This takes two passes, the first of
 //!      which computes the length. The message itself carries the members in the format of etcd's v2 store, from which
 //!      etcd 3.5 and 3.6 restore them. With an etcd 3.5, the keys of the v2 API travel in the same place, in both
 //!      directions.

@@ -50,7 +50,7 @@ impl<'a> Cluster<'a> {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// Asks all members, because an endpoint may be a proxy, an etcd or an earlier release.
+    /// Asks all members, because an endpoint may be a proxy or an etcd.
     pub(super) fn replicas(&self) -> Result<Replicas, Failure> {
         let learners = self.members.iter().filter(|member| member.is_learner);
         let mut ids = Vec::from_iter(learners.map(|learner| learner.id));
