@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::golang::{escape_path, escape_query, quote};
 use crate::net::dialer::{Address, Dialer, Error as DialError, Socket};
 use crate::net::http1::Connection;
-use crate::net::https_proxy::Tunnel;
+use crate::net::https_proxy::ProxyTunnel;
 use crate::net::stream::Stream;
 use crate::net::tls::{self, ClientSettings, Protocol};
 use crate::net::url::RawUrl;
@@ -214,7 +214,7 @@ impl Connector {
             Some(proxy) => {
                 let to_proxy = proxy.endpoint.address().map_err(Failure::other)?;
                 if address.is_tls {
-                    let tunnel = Tunnel { proxy: to_proxy, authorization: proxy.authorization.clone() };
+                    let tunnel = ProxyTunnel { proxy: to_proxy, authorization: proxy.authorization.clone() };
                     self.dialer.dial_through(&tunnel, address, Protocol::Http1).await
                 } else {
                     self.dialer.dial(&to_proxy, Protocol::Http1).await

@@ -10,7 +10,7 @@ use http_body_util::Full;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::https_proxy::{HttpsProxy, Tunnel};
+use super::https_proxy::{HttpsProxy, ProxyTunnel};
 use super::stream::Stream;
 use super::tls::{self, Protocol};
 use super::{http1, sockets};
@@ -146,7 +146,7 @@ impl Dialer {
         self.tunnel_to(address).is_some()
     }
 
-    fn tunnel_to(&self, address: &Address) -> Option<Tunnel> {
+    fn tunnel_to(&self, address: &Address) -> Option<ProxyTunnel> {
         self.https_proxy.as_ref()?.tunnel_to(address)
     }
 
@@ -191,14 +191,19 @@ impl Dialer {
     /// Opens a connection through this HTTP proxy.
     pub(crate) async fn dial_through(
         &self,
-        tunnel: &Tunnel,
+        tunnel: &ProxyTunnel,
         address: &Address,
         protocol: Protocol,
     ) -> Result<Stream, Error> {
         self.open_through(tunnel, address, protocol).await.map_err(|Failed(_, error)| error)
     }
 
-    async fn open_through(&self, tunnel: &Tunnel, address: &Address, protocol: Protocol) -> Result<Stream, Failed> {
+    async fn open_through(
+        &self,
+        tunnel: &ProxyTunnel,
+        address: &Address,
+        protocol: Protocol,
+    ) -> Result<Stream, Failed> {
         let Socket::Tcp(host) = &address.socket else {
             return self.open_directly(address, protocol, Duration::MAX).await;
         };

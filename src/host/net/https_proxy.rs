@@ -26,7 +26,7 @@ pub struct HttpsProxy {
 }
 
 /// An HTTP proxy that is asked with `CONNECT`.
-pub(crate) struct Tunnel {
+pub(crate) struct ProxyTunnel {
     pub proxy: Address,
     /// The value of the header `Proxy-Authorization`.
     pub authorization: Option<String>,
@@ -43,7 +43,7 @@ impl HttpsProxy {
     }
 
     /// `None` if the address is dialed directly. As in grpc-go, it does not matter whether the connection has TLS.
-    pub(super) fn tunnel_to(&self, address: &Address) -> Option<Tunnel> {
+    pub(super) fn tunnel_to(&self, address: &Address) -> Option<ProxyTunnel> {
         let Socket::Tcp(text) = &address.socket else { return None };
         let (host, port) = split_host_port(text).ok()?;
         let host = host.to_lowercase();
@@ -54,7 +54,7 @@ impl HttpsProxy {
         let found = self.matcher.intercept(&format!("https://{text}").parse().ok()?)?;
         let socket = Socket::Tcp(format!("{}:{}", found.uri().host()?, found.uri().port_u16().unwrap_or(443)));
         let authorization = found.basic_auth().and_then(|value| value.to_str().ok()).map(str::to_owned);
-        Some(Tunnel { proxy: Address { socket, is_tls: false }, authorization })
+        Some(ProxyTunnel { proxy: Address { socket, is_tls: false }, authorization })
     }
 }
 

@@ -194,8 +194,7 @@ pub(crate) async fn listen_to(dialer: &Dialer, urls: &[String]) -> Heard {
     Heard::Silent
 }
 
-/// The members that `member` knows, if it runs at its URLs with this history. An etcd does not
-/// tell which member it is.
+/// The members that `member` knows, if it runs at its URLs with this history. An etcd does not tell which member it is.
 pub(crate) async fn known_to(dialer: &Dialer, member: &Member, history: History) -> Option<Vec<Member>> {
     for url in member.peer_urls.iter().filter_map(|url| url.parse::<PeerUrl>().ok()) {
         if let Ok((headers, body)) = get(dialer, &url, "/members", LOOK_LIMIT).await

@@ -23,7 +23,7 @@ use tracing::instrument::WithSubscriber;
 
 use super::aws::Profiles;
 use super::syntax::Settings;
-use super::tokens::{Error, Issued, Issuer};
+use super::tokens::{Error, IssuedToken, Issuer};
 use super::{Sources, word};
 use crate::archive::transport::{Connector, Failure, text_of};
 
@@ -172,7 +172,7 @@ impl Issuer for Chain {
         }
     }
 
-    async fn issue(&self) -> Result<Issued<AwsCredential>, Error> {
+    async fn issue(&self) -> Result<IssuedToken<AwsCredential>, Error> {
         let client = self.client.clone();
         let transport = http_client_fn(move |settings, _| {
             // Our client does not tell when it has connected, so the two limits are added.
@@ -217,7 +217,7 @@ pub(super) fn domain_of(region: &str) -> Option<String> {
     Some(endpoint.url().split_once(&format!(".{region}."))?.1.to_owned())
 }
 
-async fn search(loader: ConfigLoader) -> Result<Issued<AwsCredential>, Error> {
+async fn search(loader: ConfigLoader) -> Result<IssuedToken<AwsCredential>, Error> {
     let search = async {
         let provider = loader.load().await.credentials_provider().ok_or("aws-config has no provider")?;
         Ok::<_, Error>(provider.provide_credentials().await?)
@@ -229,7 +229,7 @@ async fn search(loader: ConfigLoader) -> Result<Issued<AwsCredential>, Error> {
         secret_key: word("AWS_SECRET_ACCESS_KEY", found.secret_access_key())?,
         token: found.session_token().map(|token| word("AWS_SESSION_TOKEN", token)).transpose()?,
     };
-    Ok(Issued { token, expiry: found.expiry() })
+    Ok(IssuedToken { token, expiry: found.expiry() })
 }
 
 async fn send(client: HttpClient, request: HttpRequest) -> Result<HttpResponse, Error> {

@@ -10,7 +10,7 @@ use object_store::client::{HttpClient, HttpConnector, HttpRequestBody};
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder, GoogleConfigKey as Key};
 use serde_json::{Value, json};
 
-use super::tokens::{self, Issued, Issuer, Renewed, ask, form};
+use super::tokens::{self, IssuedToken, Issuer, Renewed, ask, form};
 use super::{Client, Sources, is_plain, no_retries, read, word};
 
 const USUAL: &str = "set GOOGLE_APPLICATION_CREDENTIALS to the key file of a service account";
@@ -143,10 +143,10 @@ impl Issuer for Account {
         format!("getting a token for the {}", self.field("type"))
     }
 
-    async fn issue(&self) -> Result<Issued<GcpCredential>, tokens::Error> {
+    async fn issue(&self) -> Result<IssuedToken<GcpCredential>, tokens::Error> {
         let is_user = self.field("type") == "authorized_user";
         let bearer = if is_user { self.refresh().await? } else { self.exchange().await? };
-        Ok(Issued { token: GcpCredential { bearer }, expiry: None })
+        Ok(IssuedToken { token: GcpCredential { bearer }, expiry: None })
     }
 }
 

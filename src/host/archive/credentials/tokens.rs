@@ -30,11 +30,11 @@ pub(super) trait Issuer: Send + Sync + 'static {
     /// What the request for a token does, for errors.
     fn purpose(&self) -> String;
 
-    async fn issue(&self) -> Result<Issued<Self::Token>, Error>;
+    async fn issue(&self) -> Result<IssuedToken<Self::Token>, Error>;
 }
 
-/// The answer of an issuer.
-pub(super) struct Issued<T> {
+/// A token from an issuer, and when it expires.
+pub(super) struct IssuedToken<T> {
     pub token: T,
     pub expiry: Option<SystemTime>,
 }
@@ -63,7 +63,7 @@ impl<I: Issuer> Renewed<I> {
 }
 
 impl<T> Cached<T> {
-    fn of(Issued { token, expiry }: Issued<T>) -> Cached<T> {
+    fn of(IssuedToken { token, expiry }: IssuedToken<T>) -> Cached<T> {
         let lifetime = expiry.and_then(|expiry| expiry.duration_since(SystemTime::now()).ok());
         let pause = lifetime.map_or(RENEWAL, |lifetime| RENEWAL.min(lifetime / 2));
         Cached { token: Arc::new(token), renew_at: Instant::now() + pause }
