@@ -1,12 +1,8 @@
 """Starts a control plane of Kubernetes on lockstepd, and checks that it works. `run.py` runs this program in
-namespaces of its own.
-
-    checks.py all|failover|replica FOLDER LOGS LOCKSTEPD LOCKSTEPCTL KUBERNETES [NEXT_KUBEADM ETCD]
-
-KUBERNETES is the directory with the programs of one release. NEXT_KUBEADM is the kubeadm of another release, and ETCD is
-a real etcd. Only `all` needs these two.
+namespaces of its own. Its one argument is a JSON object with the options of `run.py` and the paths of the programs.
 """
 
+import functools
 import json
 import pathlib
 import re
@@ -14,36 +10,61 @@ import signal
 import subprocess
 import sys
 import time
+import types
 import urllib.request
 
 from clients import SPACE, Kubectl, Store, Watch
+from cluster import Cluster, keep_running
 from control_plane import ADDRESS, Broken, Kubeadm, Pod, attempt, run, until
+from converge import controllers_converge
+from decode import objects_are_decoded
+from e2e import conformance_tests_pass
 from failover import cache_fills, leader, metric, restart, watch_count, watches_survive_failovers
 from full_disk import a_full_disk_fails_no_write
+from guards import undo_does_no_harm
 from move import ADDRESSES, ALL_ADDRESSES, Member, a_live_cluster_moves, start_control_plane
 from restore import an_api_server_follows_a_restore
+from undo import deleted_objects_stay_back
 
+WITH_CONTROLLERS = {"undo": deleted_objects_stay_back, "guards": undo_does_no_harm, "converge": controllers_converge,
+                    "decode": objects_are_decoded, "e2e": conformance_tests_pass}
 COUNT = 300
 PROBES = ["startupProbe", "livenessProbe", "readinessProbe"]
 
 
 def main():
+    given = json.loads(sys.argv[1])
+    paths = {name: pathlib.Path(path) for name, path in given.pop("paths").items()}
+    options = types.SimpleNamespace(**given, **paths)
     checks = Checks()
     try:
-        run_all(checks, sys.argv[1], *map(pathlib.Path, sys.argv[2:]))
+        # This file system exists only in the namespace, so nothing remains of it, however the script ends.
+        run(["mount", "-t", "tmpfs", "tmpfs", options.folder])
+        run(["ip", "link", "set", "lo", "up"])
+        for address in ALL_ADDRESSES:
+            run(["ip", "address", "add", f"{address}/32", "dev", "lo"])
+        if options.part == "shell":
+            with new_cluster(options, "shell") as cluster:
+                return keep_running(cluster, options.command)
+        if options.part not in WITH_CONTROLLERS:
+            run_without_controllers(checks, options)
+        for part, run_part in WITH_CONTROLLERS.items():
+            if options.part == part or (options.part == "all" and options.server.name.startswith("lockstepd")):
+                run_part(checks, functools.partial(new_cluster, options), options)
     except (Broken, subprocess.TimeoutExpired) as e:
         checks("a step on which the other checks depend", False, e)
-    print(f"\nkubernetes: {checks.passed} passed, {checks.failed} failed; logs: {sys.argv[3]}")
+    print(f"\nkubernetes: {checks.passed} passed, {checks.failed} failed; logs: {options.logs}")
     return int(checks.failed > 0)
 
 
-def run_all(checks, part, folder, logs, server, client, kubernetes, next_kubeadm=None, etcd=None):
-    # This file system exists only in the namespace, so nothing remains of it, however the script ends.
-    run(["mount", "-t", "tmpfs", "tmpfs", folder])
-    run(["ip", "link", "set", "lo", "up"])
-    for address in ALL_ADDRESSES:
-        run(["ip", "address", "add", f"{address}/32", "dev", "lo"])
+def new_cluster(options, name, server=None, **settings):
+    return Cluster(options.folder / name, options.logs, server or options.server, options.client, options.packaged,
+                   **settings)
 
+
+def run_without_controllers(checks, options):
+    part, folder, logs = options.part, options.folder, options.logs
+    server, client, kubernetes = options.server, options.client, options.kubernetes
     # The server may be an etcd, which has no replicas, and uses revisions again after a restore.
     if part == "replica" or (part == "all" and server.name.startswith("lockstepd")):
         files = Kubeadm(kubernetes / "kubeadm", folder / "replica", ALL_ADDRESSES)
@@ -60,13 +81,13 @@ def run_all(checks, part, folder, logs, server, client, kubernetes, next_kubeadm
     if part != "all":
         return
 
-    files = Kubeadm(next_kubeadm, folder / "next")
+    files = Kubeadm(options.next_kubeadm, folder / "next")
     member = Pod(files, "etcd", kubernetes, server, logs / "next-etcd.log")
     starts_in_place_of_etcd(checks, member, files.release)
     member.end()
 
     files = Kubeadm(kubernetes / "kubeadm", folder / "move", ADDRESSES)
-    a_live_cluster_moves(checks, files, logs, server, client, kubernetes, etcd)
+    a_live_cluster_moves(checks, files, logs, server, client, kubernetes, options.old_etcd)
 
     files = Kubeadm(kubernetes / "kubeadm", folder / "machine")
     member = Pod(files, "etcd", kubernetes, server, logs / "etcd.log")
@@ -84,7 +105,6 @@ def run_all(checks, part, folder, logs, server, client, kubernetes, next_kubeadm
     the_watch_cache_works(checks, kubectl, apiserver)
     nothing_is_lost(checks, kubectl, member, watch, folder)
     health_checks_are_green(checks, kubectl)
-    a_deleted_namespace_is_undone(checks, kubectl, store, folder)
     leases_are_kept(checks, store)
 
 
@@ -112,7 +132,7 @@ def a_replica_is_enough(checks, files, logs, server, client, kubernetes):
     add = ["member", "add", f"m{len(voters)}", "--learner", f"--peer-urls=https://{replica.address}:2380"]
     if not until(lambda: attempt([*at_voter.command, *add]).returncode == 0):
         at_voter(*add)
-    replica.set("replica", "true")
+    replica.pod.set("replica", "true")
     apiserver, kubectl = start_control_plane([replica], files, kubernetes, logs)
     checks(f"kube-apiserver {files.release} starts on a replica, which is ready",
            answers(f"http://{replica.address}:2381/readyz"))
@@ -223,30 +243,6 @@ def nothing_is_lost(checks, kubectl, member, watch, folder):
     checks("a further object can be created", said == "configmap/c000\n", said)
     lacks = watch.lacks("ADDED", [*created, "c000"])
     checks("the watch from before the crash sees the new objects", not lacks, lacks)
-
-
-def a_deleted_namespace_is_undone(checks, kubectl, store, folder):
-    """No controllers run here, so kubectl sends the requests of the one that empties a namespace."""
-    def identities():
-        return {name: (item["metadata"]["uid"], item.get("data")) for name, item in kubectl.config_maps().items()}
-
-    kubectl("create", "secret", "generic", "password", "--from-literal=text=open")
-    before, secret = identities(), kubectl("get", "secret", "password", "-o", "jsonpath={.metadata.uid} {.data}")
-    revision = json.loads(store("get", "none", "-w", "json"))["header"]["revision"]
-    kubectl("delete", "namespace", SPACE, "--wait=false")
-    for kind in ["configmaps", "secrets"]:
-        kubectl("delete", "--raw", f"/api/v1/namespaces/{SPACE}/{kind}")
-    emptied = folder / "emptied.json"
-    emptied.write_text(json.dumps({**json.loads(kubectl("get", "namespace", SPACE, "-o", "json")), "spec": {}}))
-    kubectl("replace", "--raw", f"/api/v1/namespaces/{SPACE}/finalize", "-f", emptied)
-    checks("the namespace is deleted", not kubectl.is_served(f"/api/v1/namespaces/{SPACE}") and not identities())
-
-    said = store("undo", f"--kubernetes-namespace={SPACE}", f"--to-revision={revision}", "--yes")
-    checks(f"undo: {said.splitlines()[-1]}", identities() == before, said)
-    checks("its secret is back", kubectl("get", "secret", "password", "-o", "jsonpath={.metadata.uid} {.data}") == secret)
-    phase = kubectl("get", "namespace", SPACE, "-o", "jsonpath={.status.phase}")
-    said, _ = kubectl.create(folder / "d.json", ["d000"]).communicate()
-    checks("the namespace is active, and takes new objects", (phase, said) == ("Active", "configmap/d000\n"), said)
 
 
 def leases_are_kept(checks, store):

@@ -40,8 +40,9 @@ class Kubeadm:
         ]))
         # Without this variable, a dry run writes the manifests to a directory below /etc/kubernetes.
         env = {**os.environ, "KUBEADM_INIT_DRYRUN_DIR": str(folder)}
-        for phase in ["certs all", f"kubeconfig super-admin --kubeconfig-dir {folder}", "etcd local --dry-run",
-                      "control-plane apiserver --dry-run"]:
+        users = ["super-admin", "controller-manager", "scheduler"]
+        for phase in ["certs all", *(f"kubeconfig {user} --kubeconfig-dir {folder}" for user in users),
+                      "etcd local --dry-run", "control-plane all --dry-run"]:
             run([program, "init", "phase", *phase.split(), "--config", configuration], env=env)
 
 
@@ -60,6 +61,10 @@ class Pod:
     @property
     def command(self):
         return self.container["command"]
+
+    def set(self, flag, value):
+        command = [word for word in self.command if not word.startswith(f"--{flag}=")]
+        self.container["command"] = [*command, f"--{flag}={value}"]
 
     def start(self):
         command = [*self.wrapper, self.program, *self.command[1:]] if self.wrapper else self.command
@@ -107,11 +112,11 @@ def attempt(command, **words):
                           timeout=COMMAND_SECONDS, **words)
 
 
-def until(condition, seconds=60):
+def until(condition, seconds=60, pause_seconds=0.1):
     """Waits until the condition is true. Returns whether it has become true in time."""
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
             return False
-        time.sleep(0.1)
+        time.sleep(pause_seconds)
     return True

@@ -4,7 +4,6 @@ of a client may end, and no watch cache may be filled again.
 A slow fsync makes an election outlast the time in which the API server moves its watches to another member.
 """
 
-import base64
 import contextlib
 import http.client
 import json
@@ -17,6 +16,7 @@ import time
 import urllib.request
 from collections.abc import Callable
 
+from api import admin_context, collection
 from clients import Kubectl, Watch
 from control_plane import ADDRESS, Broken, Kubeadm, until
 from move import ADDRESSES, Member, start_control_plane
@@ -37,15 +37,11 @@ class Watches:
     """A client's watch of each resource. A fault may hit any resource, since each has its own watch of the store."""
 
     def __init__(self, kubectl: Kubectl, files: Kubeadm) -> None:
-        identity = files.folder / "super-admin.pem"
-        parts = re.findall(r"client-(?:certificate|key)-data: (\S+)", files.kubeconfig.read_text())
-        identity.write_bytes(b"".join(map(base64.b64decode, parts)))
-        self.context = ssl.create_default_context(cafile=files.folder / "pki/ca.crt")
-        self.context.load_cert_chain(identity)
+        self.context = admin_context(files)
         self.readers: dict[str, threading.Thread] = {}
         for line in kubectl("api-resources", "--verbs=watch", "--no-headers").splitlines():
             name, *_, version, _, _ = line.split()
-            self.open(f"/{'apis' if '/' in version else 'api'}/{version}/{name}")
+            self.open(collection(version, name))
 
     def reopen_ended(self) -> list[str]:
         """Returns the resources whose watches had ended."""

@@ -24,18 +24,14 @@ class Member:
         self.data, self.moves = files.folder / f"etcd-{number}", 0
         cluster = ",".join(f"m{n}=https://{address}:2380" for n, address in enumerate(ALL_ADDRESSES)
                            if address in [*ADDRESSES, self.address])
-        self.set("name", f"m{number}")
-        self.set("initial-cluster", cluster)
-        self.set("data-dir", self.data)
-        self.set("listen-client-urls", f"https://{self.address}:2379")
-        self.set("advertise-client-urls", f"https://{self.address}:2379")
-        self.set("listen-peer-urls", f"https://{self.address}:2380")
-        self.set("initial-advertise-peer-urls", f"https://{self.address}:2380")
-        self.set("listen-metrics-urls", f"http://{self.address}:2381")
-
-    def set(self, flag, value):
-        command = [word for word in self.pod.command if not word.startswith(f"--{flag}=")]
-        self.pod.container["command"] = [*command, f"--{flag}={value}"]
+        self.pod.set("name", f"m{number}")
+        self.pod.set("initial-cluster", cluster)
+        self.pod.set("data-dir", self.data)
+        self.pod.set("listen-client-urls", f"https://{self.address}:2379")
+        self.pod.set("advertise-client-urls", f"https://{self.address}:2379")
+        self.pod.set("listen-peer-urls", f"https://{self.address}:2380")
+        self.pod.set("initial-advertise-peer-urls", f"https://{self.address}:2380")
+        self.pod.set("listen-metrics-urls", f"http://{self.address}:2381")
 
     def is_ready(self):
         try:
@@ -53,13 +49,13 @@ class Member:
             run([client, "import", "--from-etcd", old, "--data-dir", self.data])
         else:
             run([client, "export", "--data-dir", old, "--to-etcd", self.data])
-        self.set("data-dir", self.data)
+        self.pod.set("data-dir", self.data)
         self.pod.program = program
         self.pod.start()
         self.pod.wait(self.is_ready)
 
 
-def start_control_plane(members, files, kubernetes, logs):
+def start_control_plane(members, files, kubernetes, logs, flags=()):
     """Starts the members, and a kube-apiserver with all their endpoints. Returns the latter, and its kubectl."""
     for member in members:
         member.pod.start()
@@ -67,9 +63,8 @@ def start_control_plane(members, files, kubernetes, logs):
         member.pod.wait(member.is_ready)
     log = logs / f"{files.folder.name}-apiserver.log"
     apiserver = Pod(files, "kube-apiserver", kubernetes, kubernetes / "kube-apiserver", log)
-    servers = ",".join(f"https://{member.address}:2379" for member in members)
-    command = [word for word in apiserver.command if not word.startswith("--etcd-servers=")]
-    apiserver.container["command"] = [*command, f"--etcd-servers={servers}"]
+    apiserver.set("etcd-servers", ",".join(f"https://{member.address}:2379" for member in members))
+    apiserver.command.extend(flags)
     apiserver.start()
     kubectl = Kubectl(kubernetes / "kubectl", files.kubeconfig)
     apiserver.wait(lambda: kubectl.is_served("/readyz"))
