@@ -7,7 +7,7 @@ use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::fair::{Flow, Gate, Proposals};
 use lockstep_core::member::tenants::{Access, Tenants};
 use lockstep_core::mvcc::Size;
-use lockstep_core::mvcc::folders::{self, By, Largest};
+use lockstep_core::mvcc::folders::{self, By, Largest, ObjectKey};
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use lockstep_proto::locksteppb::Tenant;
@@ -102,6 +102,25 @@ fn keys_are_grouped_by_their_resource_or_two_folders() {
     ] {
         assert_eq!(folders::group(key.as_bytes()), group.as_bytes());
         assert_eq!(folders::resource(group.as_bytes()).as_deref(), resource);
+    }
+}
+
+#[test]
+fn keys_of_objects_are_split_into_their_parts() {
+    for (key, expected) in [
+        ("/registry/pods/shop/a", Some(("pods", Some("shop"), "a"))),
+        ("/registry/namespaces/shop", Some(("namespaces", None, "shop"))),
+        ("/kubernetes.io/services/specs/shop/a", Some(("services/specs", Some("shop"), "a"))),
+        ("/hosted/registry/example.com/regions/a", Some(("example.com/regions", None, "a"))),
+        ("/registry/example.com/regions", None),
+        ("/registry/pods/shop/", None),
+        ("/registry/pods/shop/a/b", None),
+        ("/a/b/registry/pods/shop/a", None),
+    ] {
+        let key = key.as_bytes();
+        let parsed = folders::registry(key).and_then(|registry| ObjectKey::parse(&key[registry.len()..]));
+        let text = |part| str::from_utf8(part).expect("ASCII");
+        assert_eq!(parsed.map(|it| (text(it.resource), it.namespace.map(text), text(it.name))), expected);
     }
 }
 

@@ -113,12 +113,28 @@ pub struct SizesRequest {
     pub limit: u32,
     #[prost(bool, tag = "4")]
     pub by_keys: bool,
+    /// The number of single keys. Releases up to 0.7 ignore this field and those after it.
+    #[prost(uint32, tag = "5")]
+    pub key_limit: u32,
+    /// The number of Kubernetes namespaces.
+    #[prost(uint32, tag = "6")]
+    pub namespace_limit: u32,
+    /// Leaves out the namespaces if they are too many for one pass over the keys.
+    #[prost(bool, tag = "7")]
+    pub is_brief: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SizesResponse {
     /// The largest comes first.
     #[prost(message, repeated, tag = "1")]
     pub folders: ::prost::alloc::vec::Vec<Folder>,
+    /// The prefix is the key, which is cut after 1025 bytes.
+    #[prost(message, repeated, tag = "2")]
+    pub keys: ::prost::alloc::vec::Vec<Folder>,
+    /// The prefix is a registry and a name, such as /registry/default. It is the registry alone for
+    /// cluster-scoped objects, and empty for keys that are no objects.
+    #[prost(message, repeated, tag = "3")]
+    pub namespaces: ::prost::alloc::vec::Vec<Folder>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Folder {

@@ -487,9 +487,14 @@ pub static LOCKSTEPPB_SIZESREQUEST: Message = Message { name: "locksteppb.SizesR
     Field { number: 2, name: "depth", json_name: "depth", kind: Kind::Uint32, repeated: false, in_oneof: false },
     Field { number: 3, name: "limit", json_name: "limit", kind: Kind::Uint32, repeated: false, in_oneof: false },
     Field { number: 4, name: "by_keys", json_name: "byKeys", kind: Kind::Bool, repeated: false, in_oneof: false },
+    Field { number: 5, name: "key_limit", json_name: "keyLimit", kind: Kind::Uint32, repeated: false, in_oneof: false },
+    Field { number: 6, name: "namespace_limit", json_name: "namespaceLimit", kind: Kind::Uint32, repeated: false, in_oneof: false },
+    Field { number: 7, name: "is_brief", json_name: "isBrief", kind: Kind::Bool, repeated: false, in_oneof: false },
 ] };
 pub static LOCKSTEPPB_SIZESRESPONSE: Message = Message { name: "locksteppb.SizesResponse", fields: &[
     Field { number: 1, name: "folders", json_name: "folders", kind: Kind::Message(&LOCKSTEPPB_FOLDER), repeated: true, in_oneof: false },
+    Field { number: 2, name: "keys", json_name: "keys", kind: Kind::Message(&LOCKSTEPPB_FOLDER), repeated: true, in_oneof: false },
+    Field { number: 3, name: "namespaces", json_name: "namespaces", kind: Kind::Message(&LOCKSTEPPB_FOLDER), repeated: true, in_oneof: false },
 ] };
 pub static LOCKSTEPPB_FOLDER: Message = Message { name: "locksteppb.Folder", fields: &[
     Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, repeated: false, in_oneof: false },

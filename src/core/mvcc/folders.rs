@@ -1,14 +1,21 @@
-//! Finds the largest folders of a store, in bounded memory. A folder is a prefix that ends with a slash.
+//! Finds the largest folders, keys and Kubernetes namespaces of a store, in bounded memory. A folder is a prefix that
+//! ends with a slash.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::ops::AddAssign;
 
 pub use lockstep_proto::locksteppb::Folder;
+use lockstep_proto::locksteppb::{SizesRequest, SizesResponse};
 
 use super::{Size, View};
 
 /// Longer prefixes are no folders: their keys count for the folders above.
 const FOLDER_BYTES: usize = 256;
+/// Of a longer key, a result has one byte more than this, which marks it as cut.
+pub const MAX_KEY_BYTES: usize = 1_024;
+/// One pass over the keys sums up so many namespaces.
+const NAMESPACES_PER_PASS: usize = 32_768;
 /// What a row takes of the quota, beside its key and value.
 pub(crate) const ROW_BYTES: u64 = 40;
 /// The last folder of Kubernetes' `--etcd-prefix`: the default, and that of OpenShift.
@@ -19,6 +26,16 @@ pub enum By {
     /// With the history.
     Bytes,
     Keys,
+}
+
+/// The parts of the key of a Kubernetes object.
+#[derive(Clone, Copy, Debug)]
+pub struct ObjectKey<'a> {
+    /// Such as `pods`, `services/specs` or `example.com/databases`.
+    pub resource: &'a [u8],
+    /// `None` for a cluster-scoped object, which includes a Namespace.
+    pub namespace: Option<&'a [u8]>,
+    pub name: &'a [u8],
 }
 
 /// The present keys, and the history: former values and deletions, which stay until a compaction.
@@ -41,10 +58,34 @@ pub struct Largest {
 /// The size that decides, the prefix, and its figures. So a folder ranks before those in it.
 type Ranked = (Reverse<u64>, Vec<u8>, [u64; 5]);
 
+impl<'a> ObjectKey<'a> {
+    /// Takes what follows a key's [`registry`]. Returns `None` if a part is empty, or if there are too few or too many.
+    pub fn parse(below_registry: &'a [u8]) -> Option<ObjectKey<'a>> {
+        let mut parts = below_registry.split(|byte| *byte == b'/');
+        if parts.clone().any(<[u8]>::is_empty) {
+            return None;
+        }
+        let first = parts.next()?;
+        let length = if is_api_group(first) { first.len() + 1 + parts.next()?.len() } else { first.len() };
+        let resource = &below_registry[..length];
+        match [parts.next(), parts.next(), parts.next()] {
+            [Some(name), None, _] => Some(ObjectKey { resource, namespace: None, name }),
+            [namespace, Some(name), None] => Some(ObjectKey { resource, namespace, name }),
+            _ => None,
+        }
+    }
+}
+
 impl Rows {
     fn total_bytes(self) -> u64 {
-        let all = self.live + self.history;
-        all.bytes + all.keys * ROW_BYTES
+        quota_bytes(self.live + self.history)
+    }
+}
+
+impl AddAssign for Rows {
+    fn add_assign(&mut self, more: Rows) {
+        self.live += more.live;
+        self.history += more.history;
     }
 }
 
@@ -80,10 +121,7 @@ impl Largest {
         self.close_unless(|folder| key.starts_with(folder));
         for length in lengths {
             match self.open.binary_search_by_key(&length, |(length, _)| *length) {
-                Ok(at) => {
-                    let sum = &mut self.open[at].1;
-                    (sum.live, sum.history) = (sum.live + size.live, sum.history + size.history);
-                }
+                Ok(at) => self.open[at].1 += size,
                 Err(at) => self.open.insert(at, (length, size)),
             }
             self.path.extend_from_slice(key.get(self.path.len()..length).unwrap_or_default());
@@ -109,12 +147,29 @@ impl Largest {
 }
 
 /// Refuses a search whose result could take much memory.
-pub fn check(prefix: &[u8], most: usize) -> Result<(), &'static str> {
-    match (prefix.len(), most) {
-        (..=1_024, 1..=10_000) => Ok(()),
-        (..=1_024, _) => Err("--limit must be between 1 and 10000"),
+pub fn check(request: &SizesRequest) -> Result<(), &'static str> {
+    match (request.prefix.len(), request.limit, request.key_limit.max(request.namespace_limit)) {
+        (..=1_024, 1..=10_000, ..=10_000) => Ok(()),
+        (..=1_024, _, _) => Err("--limit must be between 1 and 10000"),
         _ => Err("the prefix must not be longer than 1024 bytes"),
     }
+}
+
+/// Answers a request that has passed [`check`].
+pub fn sizes(view: &View, request: &SizesRequest) -> SizesResponse {
+    let SizesRequest { ref prefix, depth, limit, by_keys, key_limit, namespace_limit, is_brief } = *request;
+    let by = if by_keys { By::Keys } else { By::Bytes };
+    let mut response = SizesResponse {
+        folders: tree(view, prefix, depth as usize, Largest::new(by, limit as usize)),
+        ..SizesResponse::default()
+    };
+    if key_limit > 0 {
+        response.keys = keys(view, prefix, Largest::new(By::Bytes, key_limit as usize));
+    }
+    if namespace_limit > 0 {
+        response.namespaces = namespaces(view, prefix, is_brief, Largest::new(by, namespace_limit as usize));
+    }
+    response
 }
 
 /// The largest of `prefix` and its folders, down to `depth` levels.
@@ -146,6 +201,12 @@ pub fn group(key: &[u8]) -> &[u8] {
     &key[..place(key).1]
 }
 
+/// The prefix of a key up to and including `/registry/` or `/kubernetes.io/`. A hosted control plane has a folder
+/// before that.
+pub fn registry(key: &[u8]) -> Option<&[u8]> {
+    ends(key, 0).take(2).map(|end| &key[..end]).find(|folder| REGISTRIES.iter().any(|name| folder.ends_with(name)))
+}
+
 /// What `kubectl` calls the objects in this folder, if it is that of a resource.
 pub fn resource(folder: &[u8]) -> Option<String> {
     let (begin, end) = Some(place(folder)).filter(|(_, end)| *end == folder.len())?;
@@ -160,6 +221,82 @@ pub fn resource(folder: &[u8]) -> Option<String> {
     })
 }
 
+/// The largest single keys below `prefix`.
+fn keys(view: &View, prefix: &[u8], mut largest: Largest) -> Vec<Folder> {
+    view.for_each_heavy_key(prefix, quota_bytes, |key, live, history| {
+        largest.add(key, [key.len().min(MAX_KEY_BYTES + 1)], Rows { live, history });
+        largest.close_unless(|_| false);
+        let least = largest.closed.peek().filter(|_| largest.closed.len() == largest.most);
+        least.map_or(0, |(Reverse(total_bytes), ..)| *total_bytes)
+    });
+    largest.finish()
+}
+
+/// The largest [scopes](scope) below `prefix`. Each resource has a part of a namespace, so no sum is complete before
+/// the last key. A pass therefore sums up only the first names, and leaves the others to the next pass.
+fn namespaces(view: &View, prefix: &[u8], is_brief: bool, mut largest: Largest) -> Vec<Folder> {
+    let mut next = Some(Vec::<u8>::new());
+    while let Some(first) = next.take() {
+        let mut sums = BTreeMap::<Vec<u8>, Rows>::new();
+        let mut add = |name: &[u8], size: Rows| {
+            if name < first.as_slice() || next.as_deref().is_some_and(|next| name >= next || is_brief) {
+                return;
+            }
+            match sums.get_mut(name) {
+                Some(sum) => *sum += size,
+                None => _ = sums.insert(name.to_vec(), size),
+            }
+            if sums.len() > NAMESPACES_PER_PASS {
+                next = sums.pop_last().map(|(name, _)| name);
+            }
+        };
+        // Neighbours usually have the same scope, and then need only one search in the map.
+        let (mut name, mut former, mut sum) = (Vec::<u8>::new(), Vec::<u8>::new(), Rows::default());
+        view.for_each_size(prefix, have_same_scope, |key, live, history| {
+            name.clear();
+            scope(key).0.into_iter().for_each(|part| name.extend_from_slice(part));
+            if name != former {
+                add(&former, std::mem::take(&mut sum));
+                std::mem::swap(&mut name, &mut former);
+            }
+            sum += Rows { live, history };
+        });
+        add(&former, sum);
+        if is_brief && next.is_some() {
+            return Vec::new();
+        }
+        sums.into_iter().for_each(|(name, size)| largest.add(&name, [name.len()], size));
+    }
+    largest.finish()
+}
+
+/// The registry and the namespace of a key, and the length of the folder that decides them. A cluster-scoped object has
+/// an empty namespace, and a key outside of all resources also has an empty registry.
+fn scope(key: &[u8]) -> ([&[u8]; 2], usize) {
+    let (begin, end) = place(key);
+    let root = &key[..begin.unwrap_or(0)];
+    match begin.and_then(|_| ends(key, end).next()) {
+        Some(after) => ([root, &key[end..after - 1]], after),
+        None => ([root, &key[..0]], end),
+    }
+}
+
+/// Whether all keys between these two have their [`scope`]. All objects of a resource have a namespace, or none.
+fn have_same_scope(first: &[u8], last: &[u8]) -> bool {
+    let (parts, length) = scope(first);
+    let may_hold_resources = || parts[0].is_empty() && (registry(first).is_some() || ends(first, 0).nth(1).is_none());
+    last.starts_with(&first[..length]) && scope(last).0 == parts && !may_hold_resources()
+}
+
+fn quota_bytes(rows: Size) -> u64 {
+    rows.bytes + rows.keys * ROW_BYTES
+}
+
+/// Whether a resource that begins with this folder has a second one.
+fn is_api_group(folder: &[u8]) -> bool {
+    folder.contains(&b'.') || folder == b"services"
+}
+
 /// Where the name of a key's resource begins, and where its group ends. A hosted control plane has a folder before its
 /// registry.
 fn place(key: &[u8]) -> (Option<usize>, usize) {
@@ -167,7 +304,7 @@ fn place(key: &[u8]) -> (Option<usize>, usize) {
     for _ in 0..2 {
         begin = ends.next().unwrap_or(begin);
         if REGISTRIES.iter().any(|name| key[..begin].ends_with(name)) {
-            let has_two_parts = |end: usize| key[begin..end].contains(&b'.') || key[begin..end] == *b"services/";
+            let has_two_parts = |end: usize| is_api_group(&key[begin..end - 1]);
             let end = ends.next().and_then(|end| if has_two_parts(end) { ends.next() } else { Some(end) });
             return (end.and(Some(begin)), end.unwrap_or(begin));
         }

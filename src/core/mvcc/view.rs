@@ -166,6 +166,17 @@ impl View {
         self.index.for_each_size(prefix, are_alike, f);
     }
 
+    /// Like [`View::for_each_size`], but for single keys. `f` returns a weight, and gets only the later keys whose rows
+    /// `weigh` more. More rows must not weigh less.
+    pub(crate) fn for_each_heavy_key(
+        &self,
+        prefix: &[u8],
+        weigh: impl Fn(Size) -> u64,
+        f: impl FnMut(&[u8], Size, Size) -> u64,
+    ) {
+        self.index.for_each_heavy_key(prefix, weigh, f);
+    }
+
     /// The large deletions after revision `rev`. A view that is published with changes knows all that these lack.
     pub(crate) fn sweeps_after(&self, rev: i64) -> Vec<LargeDeletion> {
         let all = self.base.overlays.iter().flat_map(|overlay| overlay.sweeps.read().clone());

@@ -1,25 +1,26 @@
-//! `du`: the keys and the history below a prefix, as a tree of its largest folders.
+//! `du`: the keys and the history below a prefix, as a tree of its largest folders, or by key or namespace.
 
 use std::collections::BTreeMap;
 
-use lockstep_core::mvcc::folders::{self, By, Folder, Largest};
+use lockstep_core::mvcc::folders::{self, Folder, MAX_KEY_BYTES};
 use lockstep_host::golang::{human_bytes, printable};
-use lockstep_proto::locksteppb::SizesRequest;
-use serde_json::json;
+use lockstep_proto::locksteppb::{SizesRequest, SizesResponse};
+use serde_json::{Value, json};
 
 use super::archive::{IDENTITY, INSTANCE, TIMELINE};
-use super::snapshot::ANY_DIGEST;
+use super::snapshot::{ANY_DIGEST, failed};
 use super::undo::reader::{Reader, SOURCE};
-use crate::flags::{Kind, flag};
+use crate::flags::{Flags, Kind, flag};
 use crate::printer::Format;
 use crate::tree::Command;
 use crate::{Action, Context, Failure, code, emit, leaf, say_error};
 
 pub(crate) const COMMAND: Command = Command {
     flags: &[
+        flag("by", Kind::Text, "folder", "what a row sums up (folder; key; namespace, of Kubernetes)"),
         flag("depth", Kind::Count32, "3", "levels of folders below the prefix"),
-        flag("limit", Kind::Count32, "40", "most folders to show; the smallest are summed up"),
-        flag("sort-by", Kind::Text, "bytes", "what makes a folder large (bytes, which is the total; keys)"),
+        flag("limit", Kind::Count32, "40", "most rows to show; the smallest folders are summed up"),
+        flag("sort-by", Kind::Text, "bytes", "what makes a row large (bytes, which is the total; keys)"),
         SOURCE,
         flag("snapshot", Kind::Text, "", "the same as --source"),
         ANY_DIGEST,
@@ -29,56 +30,145 @@ pub(crate) const COMMAND: Command = Command {
     ],
     long: "A folder is a prefix that ends with a slash. Its size is that of the present keys and values. Its history
 is the former values and deletions, which a compaction removes. The total adds 40 bytes a row, and is about what the
-folder takes of the quota. With authentication, the user must be allowed to read the whole prefix.
+folder takes of the quota. The three largest keys and Kubernetes namespaces follow the tree; other formats than simple
+have them only with --by. With authentication, the user must be allowed to read the whole prefix.
 ",
     ..leaf("du", "[prefix] [options]", "Shows which prefixes take the space", Action::Run(run))
 };
 
 const HEAD: [&str; 5] = ["total", "size", "keys", "history", "revisions"];
+/// So many keys and namespaces follow the tree.
+const SUMMARY_ROWS: u32 = 3;
+const OLD_MEMBER: &str =
+    "the release of this member counts no single keys or namespaces. `du --source` does, in a snapshot of it";
+
+/// What a row sums up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unit {
+    Folder,
+    Key,
+    Namespace,
+}
 
 fn run(context: &mut Context) -> Result<(), Failure> {
-    let (flags, refused) = (&context.flags, |text| Failure::new(code::BAD_ARGS, text));
-    let prefix = match flags.args.as_slice() {
-        [] => Vec::new(),
-        [prefix] => prefix.clone(),
-        _ => return Err(refused("du accepts one prefix; a file is named with --source")),
+    let (unit, mut request) = request(&context.flags).map_err(|text| Failure::new(code::BAD_ARGS, text))?;
+    let reader = Reader::open(context, "snapshot")?;
+    let is_simple = context.printer.format == Format::Simple;
+    if unit == Unit::Folder && is_simple {
+        (request.key_limit, request.namespace_limit, request.is_brief) = (SUMMARY_ROWS, SUMMARY_ROWS, true);
+    }
+    let SizesResponse { folders: mut found, keys, namespaces } = match reader {
+        Reader::Cluster(client) => client.sizes(request.clone())?,
+        Reader::Stored(stored) => stored.read(0, |view| Ok(folders::sizes(view, &request)))?,
     };
-    let by = match &*flags.text("sort-by").to_lowercase() {
-        "bytes" => By::Bytes,
-        "keys" => By::Keys,
-        _ => return Err(refused("--sort-by must be bytes or keys")),
-    };
-    let (depth, limit) = (flags.int("depth") as u32, flags.int("limit") as u32);
-    folders::check(&prefix, limit as usize).map_err(refused)?;
-    let mut found = match Reader::open(context, "snapshot")? {
-        Reader::Cluster(client) => {
-            client.sizes(SizesRequest { prefix: prefix.clone(), depth, limit, by_keys: by == By::Keys })?.folders
-        }
-        Reader::Stored(stored) => {
-            let largest = Largest::new(by, limit as usize);
-            stored.read(0, |view| Ok(folders::tree(view, &prefix, depth as usize, largest)))?
-        }
-    };
+    // Each key is in a folder and in a row by namespace, so only a member that ignores the request returns neither.
+    let is_old_member = !found.is_empty() && keys.is_empty() && namespaces.is_empty();
+    match unit {
+        Unit::Folder => {}
+        _ if is_old_member => return Err(failed(OLD_MEMBER.to_owned())),
+        Unit::Key => found = keys.clone(),
+        Unit::Namespace => found = namespaces.clone(),
+    }
     if found.iter().any(|folder| folder.total_bytes == 0) {
         say_error("Warning: the release of this member counts no history. `du --source` does, in a snapshot of it.");
         found.iter_mut().for_each(|folder| folder.total_bytes = folder.bytes);
+    } else if is_old_member && is_simple {
+        say_error(&format!("Warning: {OLD_MEMBER}."));
     }
-    if found.is_empty() {
-        found.push(Folder { prefix, ..Folder::default() });
+    if found.is_empty() && unit == Unit::Folder {
+        found.push(Folder { prefix: request.prefix, ..Folder::default() });
     }
-    if context.printer.format == Format::Simple {
-        emit(Tree::new(&found).text().as_bytes());
-        return Ok(());
+    if !is_simple {
+        let row = |folder: &Folder| [&cells(figures(folder))[..], &[unit.name(&folder.prefix)]].concat();
+        let head = [&HEAD[..], &[unit.title()]].concat();
+        let json: Value = found.iter().map(|row| unit.json(row)).collect();
+        return context.printer.listing(&head, found.iter().map(row).collect(), &json);
     }
-    let row = |folder: &Folder| [&cells(figures(folder))[..], &[printable(&folder.prefix)]].concat();
-    let json = |Folder { prefix, keys, bytes, history_revisions, history_bytes, total_bytes }: &Folder| {
-        json!({
-            "prefix": printable(prefix), "resource": folders::resource(prefix), "keys": keys, "bytes": bytes,
-            "history_revisions": history_revisions, "history_bytes": history_bytes, "total_bytes": total_bytes,
-        })
+    let mut text = if unit == Unit::Folder { Tree::new(&found).text() } else { unit.list(&found, "") };
+    if unit == Unit::Folder && !keys.is_empty() {
+        text += &format!("\n{}", Unit::Key.list(&keys, "LARGEST "));
+    }
+    if unit == Unit::Folder && namespaces.iter().any(|row| !split_scope(&row.prefix).1.is_empty()) {
+        text += &format!("\n{}", Unit::Namespace.list(&namespaces, "LARGEST "));
+    }
+    emit(text.as_bytes());
+    Ok(())
+}
+
+fn request(flags: &Flags) -> Result<(Unit, SizesRequest), &'static str> {
+    let prefix = match flags.args.as_slice() {
+        [] => Vec::new(),
+        [prefix] => prefix.clone(),
+        _ => return Err("du accepts one prefix; a file is named with --source"),
     };
-    let head = [&HEAD[..], &["prefix"]].concat();
-    context.printer.listing(&head, found.iter().map(row).collect(), &found.iter().map(json).collect())
+    let by_keys = match &*flags.text("sort-by").to_lowercase() {
+        "bytes" => false,
+        "keys" => true,
+        _ => return Err("--sort-by must be bytes or keys"),
+    };
+    let limit = flags.int("limit") as u32;
+    let root = SizesRequest { prefix, limit, by_keys, ..SizesRequest::default() };
+    folders::check(&root)?;
+    match &*flags.text("by").to_lowercase() {
+        "folder" => Ok((Unit::Folder, SizesRequest { depth: flags.int("depth") as u32, ..root })),
+        "key" | "namespace" if flags.changed("depth") => Err("--depth requires --by folder"),
+        "key" if by_keys => Err("--by key can only sort by bytes"),
+        "key" => Ok((Unit::Key, SizesRequest { key_limit: limit, ..root })),
+        "namespace" => Ok((Unit::Namespace, SizesRequest { namespace_limit: limit, ..root })),
+        _ => Err("--by must be folder, key or namespace"),
+    }
+}
+
+impl Unit {
+    fn title(self) -> &'static str {
+        match self {
+            Unit::Folder => "prefix",
+            Unit::Key => "key",
+            Unit::Namespace => "namespace",
+        }
+    }
+
+    fn name(self, prefix: &[u8]) -> String {
+        match (self, split_scope(prefix)) {
+            (Unit::Folder, _) => printable(prefix),
+            (Unit::Key, _) => key_name(prefix),
+            (Unit::Namespace, (b"", _)) => "(other keys)".to_owned(),
+            (Unit::Namespace, (registry, namespace)) => {
+                let name = if namespace.is_empty() { "(cluster-scoped)".to_owned() } else { printable(namespace) };
+                if registry == b"/registry/" { name } else { format!("{name}  in {}", printable(registry)) }
+            }
+        }
+    }
+
+    fn list(self, rows: &[Folder], before_title: &str) -> String {
+        let head = line(HEAD.map(str::to_uppercase), &format!("{before_title}{}", self.title().to_uppercase()));
+        rows.iter().fold(head, |text, row| text + &line(cells(figures(row)), &self.name(&row.prefix)))
+    }
+
+    fn json(self, Folder { prefix, keys, bytes, history_revisions, history_bytes, total_bytes }: &Folder) -> Value {
+        let (registry, namespace) = split_scope(prefix);
+        let or_null = |name: &[u8]| (!name.is_empty()).then(|| printable(name));
+        let mut row = match self {
+            Unit::Folder => json!({ "prefix": printable(prefix), "resource": folders::resource(prefix) }),
+            Unit::Key => json!({ "key": key_name(prefix) }),
+            Unit::Namespace => json!({ "registry": or_null(registry), "namespace": or_null(namespace) }),
+        };
+        let names = ["keys", "bytes", "history_revisions", "history_bytes", "total_bytes"];
+        for (name, figure) in names.into_iter().zip([keys, bytes, history_revisions, history_bytes, total_bytes]) {
+            row[name] = json!(figure);
+        }
+        row
+    }
+}
+
+/// The name of one of the largest keys, of which a member sends only the beginning.
+pub(super) fn key_name(key: &[u8]) -> String {
+    if key.len() > MAX_KEY_BYTES { printable(&key[..MAX_KEY_BYTES]) + "…" } else { printable(key) }
+}
+
+/// The registry and the namespace of a row by namespace.
+fn split_scope(prefix: &[u8]) -> (&[u8], &[u8]) {
+    prefix.split_at(folders::registry(prefix).map_or(0, <[u8]>::len))
 }
 
 /// In the order of [`HEAD`].

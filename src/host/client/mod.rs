@@ -567,7 +567,7 @@ pub fn lease(channel: Channel) -> LeaseClient<Service> {
     LeaseClient::new(channel.service).max_decoding_message_size(channel.receive_bytes_max)
 }
 
-fn tenancy(channel: Channel) -> TenancyClient<Service> {
+pub fn tenancy(channel: Channel) -> TenancyClient<Service> {
     TenancyClient::new(channel.service).max_decoding_message_size(channel.receive_bytes_max)
 }
 

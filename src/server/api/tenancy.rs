@@ -6,7 +6,7 @@ use lockstep_core::member::apply::Response as Applied;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::fair::cost;
 use lockstep_core::member::membership::generation::Generation;
-use lockstep_core::mvcc::folders::{self, By, Largest};
+use lockstep_core::mvcc::folders;
 use lockstep_core::mvcc::read::prefix_end;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, RangeRequest};
 use lockstep_proto::locksteppb::{self as pb, tenancy_server};
@@ -62,20 +62,19 @@ impl tenancy_server::Tenancy for Tenancy {
     }
 
     async fn sizes(&self, request: Request<pb::SizesRequest>) -> Answer<pb::SizesResponse> {
-        let (node, pb::SizesRequest { prefix, depth, limit, by_keys }) = (&self.0, request.get_ref().clone());
+        let (node, wanted) = (&self.0, request.get_ref().clone());
         let caller = node.admit(&request).await?;
-        folders::check(&prefix, limit as usize).map_err(Status::invalid_argument)?;
-        let key = if prefix.is_empty() { vec![0] } else { prefix.clone() }.into();
-        let range = RangeRequest { key, range_end: prefix_end(&prefix), keys_only: true, ..Default::default() };
+        folders::check(&wanted).map_err(Status::invalid_argument)?;
+        let key = if wanted.prefix.is_empty() { vec![0] } else { wanted.prefix.clone() }.into();
+        let range = RangeRequest { key, range_end: prefix_end(&wanted.prefix), keys_only: true, ..Default::default() };
         let mut asked = Asked::new(node, caller, pb::SizesRequest::PATH, &request, Some(Command::Range(&range)));
         asked.paced(node).await?;
         let view = asked.waited(node.sealed_view(Consistency::Linearizable).await.map_err(Status::from))?;
         let view = view.open(asked.clear_read(node, Command::Range(&range), request.get_ref())?);
-        let largest = Largest::new(if by_keys { By::Keys } else { By::Bytes }, limit as usize);
         let share = asked.share(cost::of_ranges(&view, [&range]));
-        let found = run_in_turn(share, move || folders::tree(&view, &prefix, depth as usize, largest)).await;
+        let found = run_in_turn(share, move || folders::sizes(&view, &wanted)).await;
         asked.end();
         let found = found.map_err(|error| Status::internal(format!("the count did not complete: {error}")))?;
-        Ok(Response::new(pb::SizesResponse { folders: found }))
+        Ok(Response::new(found))
     }
 }

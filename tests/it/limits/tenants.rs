@@ -1,9 +1,10 @@
 //! `lockstepctl tenant` and `du`, and what the clients of tenants get.
 
-use lockstep::proto::etcdserverpb::WatchCreateRequest;
+use lockstep::proto::etcdserverpb::request_op::Request as Op;
+use lockstep::proto::etcdserverpb::{RequestOp, TxnRequest, WatchCreateRequest};
 use lockstep_host::text::amount;
 use proptest::prelude::*;
-use serde_json::json;
+use serde_json::{Value, json};
 use tonic::Code;
 
 use crate::auth::users::with_alice;
@@ -88,7 +89,7 @@ fn rates_and_watches_are_limited_by_user_and_only_root_decides() {
     ctl.ok("--user root:root tenant add t --user alice --write-rate 1 --read-rate 1/s --max-watches 1");
     ctl.ok("--user root --password root tenant add secret --user bob --prefix s --max-bytes 1");
     assert_eq!(ctl.json("--user root:root tenant get secret")["users"], json!(["bob"]));
-    for line in ["put secret v", "du", "tenant list", "tenant delete t", "tenant add u --prefix u"] {
+    for line in ["put secret v", "du", "du --by key", "tenant list", "tenant delete t", "tenant add u --prefix u"] {
         ctl.fails(&format!("--user alice:alice {line}"), "permission denied");
     }
     for refusal in
@@ -158,12 +159,93 @@ fn du_shows_the_same_tree_for_a_cluster_and_its_snapshot() {
    153 B      0 B          0     33 B          3  ├─ /gone/
    106 B     12 B          1     14 B          1  ├─ /\x1b[2J/
    102 B     10 B          1     12 B          1  └─ (others)
+
+   TOTAL     SIZE       KEYS  HISTORY  REVISIONS  LARGEST KEY
+   153 B      0 B          0     33 B          3  /gone/a
+   130 B     24 B          1     26 B          1  /registry/minions/a
+   130 B     24 B          1     26 B          1  /registry/minions/b
 ";
     assert_eq!(ctl.ok("du"), expected);
     for more in ["", "/registry/ --limit 2", "--depth 1 --sort-by keys -w json", "/none"] {
         assert_eq!(ctl.ok(&format!("du {more}")), ctl.ok(&format!("du --source saved.db {more}")));
     }
     ctl.fails("du --snapshot missing.db", "missing.db");
+}
+
+/// Writes each key once, without a value.
+fn fill(cluster: &Cluster, keys: impl Iterator<Item = String>) {
+    let client = cluster.client(0);
+    for chunk in Vec::from_iter(keys).chunks(128) {
+        let success = chunk.iter().map(|key| RequestOp { request: Some(Op::RequestPut(put(key, ""))) }).collect();
+        client.txn(TxnRequest { success, ..TxnRequest::default() }).expect("a transaction");
+    }
+}
+
+/// These fields of each row that `du` prints.
+fn fields(ctl: &Ctl, line: &str, names: &[&str]) -> Value {
+    let of_row = |row: &Value| Value::from_iter(names.iter().map(|name| row[*name].clone()));
+    ctl.json(line).as_array().expect("rows").iter().map(of_row).collect()
+}
+
+#[test]
+fn du_names_the_largest_keys_and_sums_up_namespaces() {
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
+    let ctl = Ctl::of(&cluster);
+    let folders = [
+        ("/registry/configmaps/shop/", 41),
+        ("/registry/configmaps/shop-2/", 300),
+        ("/registry/example.com/databases/shop/", 20),
+        ("/registry/services/specs/shop/", 3),
+        ("/registry/example.com/regions/", 30),
+        ("/registry/namespaces/", 2),
+        ("/hosted/registry/pods/shop/", 9),
+        ("/app/jobs/", 5),
+    ];
+    fill(&cluster, folders.iter().flat_map(|(folder, keys)| (0..*keys).map(move |nth| format!("{folder}{nth}"))));
+    // Only its history makes this key the largest.
+    let (busy, long) = ("/registry/configmaps/shop/17", "k".repeat(2_000));
+    for (key, bytes) in [(busy, 30_000), (busy, 30_000), (busy, 0), (long.as_str(), 0)] {
+        cluster.client(0).set(key, vec![b'x'; bytes]);
+    }
+    ctl.ok("snapshot save saved.db");
+    for du in ["du", "du --source saved.db"] {
+        assert_eq!(
+            fields(&ctl, &format!("{du} --by namespace"), &["registry", "namespace", "keys"]),
+            json!([
+                ["/registry/", "shop", 64],
+                ["/registry/", "shop-2", 300],
+                [null, null, 6],
+                ["/registry/", null, 32],
+                ["/hosted/registry/", "shop", 9],
+            ])
+        );
+        assert_eq!(
+            fields(&ctl, &format!("{du} --by key --limit 2"), &["key", "history_revisions"]),
+            json!([[busy, 3], [format!("{}…", &long[..1_024]), 0]])
+        );
+        let text = ctl.ok(du);
+        let first_row = |title: &str| text.lines().skip_while(|line| !line.ends_with(title)).nth(1).unwrap_or_default();
+        assert!(
+            first_row("LARGEST KEY").ends_with(busy) && first_row("LARGEST NAMESPACE").ends_with(" shop"),
+            "{text}"
+        );
+        assert_eq!(fields(&ctl, &format!("{du} --depth 0"), &["prefix"]), json!([[""]]));
+    }
+    assert!(!ctl.ok("du /app/").contains("shop"));
+    ctl.fails("du --by team", "--by must be");
+}
+
+#[test]
+fn du_sums_up_more_namespaces_than_fit_into_one_pass() {
+    let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
+    let ctl = Ctl::of(&cluster);
+    fill(&cluster, (0..33_000).map(|nth| format!("/registry/pods/{nth:05}/a")));
+    // The first pass ends between these two.
+    let more = ["events/32767/a", "secrets/32767/a", "secrets/32768/a"];
+    fill(&cluster, more.iter().map(|key| format!("/registry/{key}")));
+    let largest = fields(&ctl, "du --by namespace --limit 3", &["namespace", "keys"]);
+    assert_eq!(largest, json!([["32767", 3], ["32768", 2], ["00000", 1]]));
+    assert!(!ctl.ok("du").contains("LARGEST NAMESPACE"));
 }
 
 proptest! {

@@ -100,6 +100,7 @@ fn the_printed_commands_cure_a_space_alarm() {
         let is_refused = || client.put(put("key", &value)).is_err_and(|why| why.message().contains("space exceeded"));
         eventually("the quota is used up", is_refused);
         let alarm = finding(&ctl, "doctor", 11, "critical alarms m0");
+        assert!(alarm.to_string().contains("the largest key, key, has "), "{alarm:#}");
         for command in commands(&alarm) {
             ctl.ok(command.split_once(" lockstepctl ").expect("a command of lockstepctl").1);
         }

@@ -44,6 +44,8 @@ pub(super) struct Totals {
 
 /// An estimate counts no further.
 const ESTIMATED_KEYS: u64 = 100_000;
+/// Reading so many keys is faster than a binary search for the last one that is alike.
+const SHORT_RUN: usize = 8;
 
 impl Meter {
     pub fn get(&self) -> Size {
@@ -137,13 +139,51 @@ impl Index {
     ) {
         let [mut buffer, mut last] = [Vec::new(), Vec::new()];
         let _ = self.walk(KeyRange::new(prefix, &prefix_end(prefix)), NEWEST, |_, block, from, to| {
-            let first = block.entry(from).key().read(&mut buffer);
-            if are_alike(first, block.entry(to - 1).key().read(&mut last)) {
-                let with_history = if block.has_history { from..to } else { from..from };
-                f(first, size_of(block, from, to), block.entries(with_history.clone()).map(Entry::history).sum());
-                return with_history.len().max(1);
+            let mut at = from;
+            while at < to {
+                let first = block.entry(at).key().read(&mut buffer);
+                let mut is_alike = |other: usize| are_alike(first, block.entry(other).key().read(&mut last));
+                let (mut known, mut end) = (at + SHORT_RUN, to);
+                if !is_alike(to - 1) {
+                    if known >= to || !is_alike(known) {
+                        break;
+                    }
+                    while known + 1 < end {
+                        let middle = known.midpoint(end);
+                        (known, end) = if is_alike(middle) { (middle, end) } else { (known, middle) };
+                    }
+                }
+                let with_history = if block.has_history { at..end } else { at..at };
+                f(first, size_of(block, at, end), block.entries(with_history).map(Entry::history).sum());
+                if end - at == block.len() && !block.has_history {
+                    return 1;
+                }
+                at = end;
             }
-            block.entries(from..to).for_each(|entry| f(entry.key().read(&mut buffer), entry.size(), entry.history()));
+            block.entries(at..to).for_each(|entry| f(entry.key().read(&mut buffer), entry.size(), entry.history()));
+            to - from
+        });
+    }
+
+    /// See [`View::for_each_heavy_key`](crate::mvcc::View::for_each_heavy_key).
+    pub(in crate::mvcc) fn for_each_heavy_key(
+        &self,
+        prefix: &[u8],
+        weigh: impl Fn(Size) -> u64,
+        mut f: impl FnMut(&[u8], Size, Size) -> u64,
+    ) {
+        let (mut buffer, mut least) = (Vec::new(), 0);
+        let _ = self.walk(KeyRange::new(prefix, &prefix_end(prefix)), NEWEST, |_, block, from, to| {
+            if !block.has_history && weigh(block.live) <= least {
+                return 1;
+            }
+            for entry in block.entries(from..to) {
+                let live = entry.size();
+                let history = if entry.index.is_single_put() { Size::default() } else { entry.history() };
+                if weigh(live + history) > least {
+                    least = f(entry.key().read(&mut buffer), live, history);
+                }
+            }
             to - from
         });
     }

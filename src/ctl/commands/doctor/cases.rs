@@ -164,7 +164,7 @@ const CLUSTERS: &[Case<Answers>] = &[
     (|c| c.metrics[0] = r#"lockstep_certificate_expiry_timestamp_seconds{file="a\"; b"} 1000001"#, "warning certificates a", "pki renew -- 'a\"; b'"),
     (|c| c.metrics[0] = r#"lockstep_certificate_expiry_timestamp_seconds{file="a\nb"} 1"#, "critical certificates a", r"renew -- $'a\nb'"),
     (|c| c.metrics[0] = r#"lockstep_certificate_expiry_timestamp_seconds{file="a"} 3e6"#, "", ""),
-    (|c| c.metrics[0] = "lockstep_peer_port_admits_clients 1", "warning certificates a", "doctor"),
+    (|c| c.metrics[0] = "lockstep_peer_port_admits_clients 1", "warning certificates a", "--peer-cert-allowed-hostname=localhost"),
     (|c| c.pages[2]["version"] = json!("2"), "warning versions", "c runs Lockstep 2"),
     (|c| { c.pages[2]["version"] = Value::Null; c.metrics[2] = "etcd_server_version{server_version=\"3.5.1\"} 1" }, "warning versions", "import --check"),
     (|c| c.report(0, Some("backup_fails"), "x"), "warning backups a", "backups now"),

@@ -12,6 +12,7 @@ use super::finding::Severity::{Critical, Info, Warning};
 use super::finding::{Finding, Findings, RECENT_REPAIR_S, Shell, Step, quoted};
 use super::safety;
 use super::view::View;
+use crate::commands::du::key_name;
 
 const HIGH_QUOTA_PERCENT: u64 = 80;
 const HIGH_LAG_ENTRIES: u64 = 5_000;
@@ -233,7 +234,9 @@ impl Judge<'_> {
         if member.metric("lockstep_peer_port_admits_clients") > 0 {
             let text = "Its peer port admits clients, who can read and change all data there.";
             let finding = found.add(Warning, "certificates", member.name(), text);
-            finding.cure("Restart it with the flags that its log names for the peer port", self.ctl("doctor"));
+            let advice = "If that port has certificates from kubeadm or `lockstepctl pki`, restart it with \
+                --peer-cert-allowed-hostname=localhost. Otherwise use the flags that its log names for the peer port";
+            finding.cure(advice, self.ctl("doctor"));
         }
         if member.metric("lockstep_certificate_reload_failures_total") > 0 {
             let text = "Since its start, it has failed to load changed certificates at least once.";
@@ -362,10 +365,11 @@ impl Judge<'_> {
             finding.loss.add(&format!("The values that keys had before revision {revision}."));
         } else if self.members.iter().any(|member| is_near_quota(member)) {
             let advice = "The keys alone take the space: delete some, or raise --quota-backend-bytes on all members";
+            let largest = self.largest_key().map(|text| format!(" ({text})")).unwrap_or_default();
             if self.best.is_etcd() {
                 finding.advise(advice)
             } else {
-                finding.cure(advice, self.ctl("du"))
+                finding.cure(&format!("{advice}{largest}"), self.ctl("du"))
             };
         }
         if self.members.iter().any(|member| member.is_etcd()) {
@@ -376,19 +380,21 @@ impl Judge<'_> {
     /// A compaction destroys the evidence of what has filled the store.
     fn name_largest(&self, finding: &mut Finding) {
         let largest = self.best.status.callers.largest.iter().filter(|it| it.total_bytes > 0).take(NAMED_PREFIXES);
-        let largest = Vec::from_iter(largest.map(|it| {
+        let largest = largest.map(|it| {
             let name = if it.name.is_empty() { "(no folder)" } else { &it.name };
-            format!(
-                "{name} has {}, of which {} are history",
-                human_bytes(it.total_bytes),
-                human_bytes(it.history_bytes)
-            )
-        }));
+            usage(name, it.total_bytes, it.history_bytes)
+        });
+        let largest = Vec::from_iter(largest.chain(self.largest_key()));
         let largest = if largest.is_empty() { String::new() } else { format!(" ({})", largest.join("; ")) };
         let advice = format!("First note what has grown, which a compaction hides{largest}");
         if !self.best.is_etcd() {
             finding.run(&advice, self.ctl("du"));
         }
+    }
+
+    fn largest_key(&self) -> Option<String> {
+        let key = self.view.cluster.data.largest_key.as_ref()?;
+        Some(usage(&format!("the largest key, {},", key_name(&key.prefix)), key.total_bytes, key.history_bytes))
     }
 
     /// Adds the steps for a slow member.
@@ -409,6 +415,14 @@ impl Judge<'_> {
 
 fn quota(member: &Member) -> u64 {
     member.status.quota_bytes.unwrap_or_else(|| member.metric("etcd_server_quota_backend_bytes"))
+}
+
+pub(super) fn lacks_space(member: &Member) -> bool {
+    is_near_quota(member) || member.alarms().iter().any(|alarm| alarm.alarm == "NOSPACE")
+}
+
+fn usage(name: &str, total_bytes: u64, history_bytes: u64) -> String {
+    format!("{name} has {}, of which {} are history", human_bytes(total_bytes), human_bytes(history_bytes))
 }
 
 fn is_near_quota(member: &Member) -> bool {

@@ -7,10 +7,12 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockstep_host::client::{Retry, maintenance};
+use lockstep_host::client::{Retry, maintenance, tenancy};
 use lockstep_proto::etcdserverpb::{HashKvRequest, HashKvResponse, RangeRequest};
+use lockstep_proto::locksteppb::{Folder, SizesRequest};
 use tokio::time::{Instant, sleep};
 
+use super::cluster::lacks_space;
 use super::facts::Member;
 use super::view::View;
 use crate::client::{Client, Log, Settings, connect};
@@ -33,6 +35,8 @@ pub(super) struct Data {
     pub compared_replicas: Vec<String>,
     /// The error that has prevented the comparison. `None` also if compactions have.
     pub obstacle: Option<String>,
+    /// It is looked for only if the store is nearly full, because that takes a pass over all keys.
+    pub largest_key: Option<Folder>,
 }
 
 pub(super) async fn examine(settings: &Settings, view: &View<'_>) -> Data {
@@ -42,6 +46,9 @@ pub(super) async fn examine(settings: &Settings, view: &View<'_>) -> Data {
         return data;
     };
     let members = Vec::from_iter(view.running().filter(|member| member.status.leader_id.is_some()));
+    if !view.best.is_etcd() && members.iter().any(|member| lacks_space(member)) {
+        data.largest_key = largest_key(&client, view.best).await;
+    }
     let is_learner = |member: &Member| !view.votes(member) && !member.is_replica();
     let reads = join_all(members.iter().map(|member| read(&client, member, is_learner(member)))).await;
     let (mut voters, mut replicas) = (Vec::new(), Vec::new());
@@ -62,6 +69,13 @@ pub(super) async fn examine(settings: &Settings, view: &View<'_>) -> Data {
         compare_replicas(&client, &replicas, &voters, &mut data).await;
     }
     data
+}
+
+/// `None` after an error, and at releases up to 0.7. The step that would name the key runs `du`, which tells why.
+async fn largest_key(client: &Client, member: &Member) -> Option<Folder> {
+    let request = SizesRequest { limit: 1, key_limit: 1, ..SizesRequest::default() };
+    let send = async |channel, request| tenancy(channel).sizes(request).await;
+    client.at(&member.endpoint).call(client.deadline(), Retry::No, request, send).await.ok()?.keys.pop()
 }
 
 async fn compare_replicas(client: &Client, replicas: &[&Member], voters: &[&Member], data: &mut Data) {
