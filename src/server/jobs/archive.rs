@@ -11,9 +11,11 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
+use lockstep_core::member::archive::catalog;
 use lockstep_core::member::archive::service::{self, Orders, Service};
 use lockstep_core::member::archive::{Checks, Done, Facts, Job, Lane, News, Settings, State, heartbeat_request};
 use lockstep_core::member::driver::ToLog;
+use lockstep_core::member::membership::history::History;
 use lockstep_core::member::raft::Input;
 use lockstep_core::member::skip;
 use lockstep_core::ports::bucket;
@@ -67,6 +69,7 @@ pub(crate) struct Log {
 /// The handle of the archiver's thread.
 pub(crate) struct Archiving {
     pub setup: Setup,
+    bucket: Archive,
     health: Mutex<Health>,
     messages: Sender<Message>,
     /// Proposes the heartbeats.
@@ -132,7 +135,8 @@ impl Archiving {
             start_lane("archive-log", bucket.clone(), source.clone(), messages.clone()),
             start_lane("archive-snap", bucket.patient(), source, messages.clone()),
         ];
-        let this = Arc::new(Archiving { setup, health: Mutex::default(), messages, runtime: Handle::current() });
+        let runtime = Handle::current();
+        let this = Arc::new(Archiving { setup, bucket, health: Mutex::default(), messages, runtime });
         let handle = this.clone();
         spawn("archiver", move || {
             let run = || this.run(service, &node, &log, &lanes, &inbox);
@@ -210,7 +214,7 @@ impl Archiving {
                 Ok(Message::Done(done)) => archiver
                     .finished(node.now(), *done)
                     .into_iter()
-                    .for_each(|news| self.tell(&node.telemetry.metrics, news, archiver.damage())),
+                    .for_each(|news| self.tell(&node.telemetry.metrics, news, history, archiver.damage())),
                 Ok(Message::Flush(index, done)) => {
                     archiver.hurry();
                     flush = Some((index, done));
@@ -236,18 +240,29 @@ impl Archiving {
         }
     }
 
-    fn tell(&self, metrics: &Metrics, news: News, damage: Option<&bucket::Error>) {
+    fn tell(&self, metrics: &Metrics, news: News, history: History, damage: Option<&bucket::Error>) {
         match news {
             News::Begun { timeline, abandoned: None } => info!(timeline, "began a new timeline in the archive"),
             News::Begun { timeline, abandoned: Some(abandoned) } => {
-                metrics.archive_gaps.inc();
-                warn!(
-                    timeline,
-                    abandoned,
-                    "this cluster's timeline in the archive was removed or damaged, or the log does not continue it: \
-                     after a long outage, a rollback, or beside a copy of the cluster; began a new one. `lockstepctl \
-                     archive status` shows what is left"
-                );
+                let (bucket, gaps) = (self.bucket.clone(), metrics.archive_gaps.clone());
+                // The archiver's thread must not wait for the bucket.
+                spawn("archive-gap", move || {
+                    if is_before_restore(&bucket, abandoned, history) {
+                        return info!(
+                            timeline,
+                            former = abandoned,
+                            "began a new timeline in the archive after a restore"
+                        );
+                    }
+                    gaps.inc();
+                    warn!(
+                        timeline,
+                        abandoned,
+                        "this cluster's timeline in the archive was removed or damaged, or the log does not continue \
+                         it: after a long outage, a rollback, or beside a copy of the cluster; began a new one. \
+                         `lockstepctl archive status` shows what is left"
+                    );
+                });
             }
             News::Appended { bytes } => metrics.archive_bytes.inc_by(bytes),
             News::Gap { .. } if damage.is_some() => {
@@ -282,6 +297,14 @@ impl Archiving {
             }
         }
     }
+}
+
+/// Whether this cluster was restored, and the timeline is that of the cluster which it replaces. The two usually have
+/// the same ID, but no log can continue that timeline, so nothing is missing in it.
+fn is_before_restore(bucket: &Archive, timeline: u64, own: History) -> bool {
+    own.beginning() == "restored"
+        && catalog::history(bucket, timeline, None)
+            .is_ok_and(|writer| own.is_pending() || writer.is_some_and(|writer| own.is_unrelated(writer)))
 }
 
 fn start_lane(name: &str, bucket: Archive, source: Source, messages: Sender<Message>) -> Sender<Job> {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 use lockstep_host::text::time;
@@ -112,6 +113,32 @@ fn a_time_is_restored_only_if_the_archive_vouches_for_it() {
     let quiet = archived.trial(&format!("--to-time {}", now()));
     archived.cluster.members[0].terminate();
     assert!(archived.ctl.ok(&quiet).contains(&format!("Restored revision {new} ")));
+}
+
+#[test]
+fn a_restore_counts_no_gap_but_a_later_rollback_does() {
+    let mut archived = Archived::start(1, &[]);
+    let old = archived.archive_value("old");
+    archived.archive_value("mistake");
+    // The second restore has the origin of the first.
+    for former in [1, 2] {
+        archived.lose_all();
+        archived.restore(&format!("--timeline 1 --to-revision {old}"));
+        archived.archive_value("new");
+        let is_restore =
+            |line: &str| line.contains("after a restore") && line.contains(&format!("\"former\":{former}"));
+        eventually("a new timeline", || archived.cluster.members[0].log().lines().any(is_restore));
+        archived.shows(0, GAPS, |gaps| gaps == 0.0);
+    }
+    let (data_dir, copy) = (archived.cluster.members[0].data_dir.clone(), archived.cluster.dir().join("copy"));
+    archived.cluster.members[0].terminate();
+    assert!(Command::new("cp").arg("-a").args([&data_dir, &copy]).status().expect("cp runs").success());
+    archived.cluster.members[0].restart();
+    archived.archive_value("lost");
+    archived.lose_all();
+    fs::rename(&copy, &data_dir).expect("a rollback");
+    archived.cluster.start_all();
+    archived.shows(0, GAPS, |gaps| gaps == 1.0);
 }
 
 #[test]
