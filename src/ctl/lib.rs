@@ -11,6 +11,7 @@ mod discovery;
 pub mod exec;
 pub mod flags;
 mod guide;
+pub mod kubernetes;
 mod kubernetes_secrets;
 mod missing;
 pub mod offline;

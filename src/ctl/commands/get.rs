@@ -11,6 +11,7 @@ use lockstep_proto::etcdserverpb::RangeRequest;
 use lockstep_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::archive::{IDENTITY, INSTANCE, TIMELINE};
+use super::decode;
 use super::snapshot::{ANY_DIGEST, failed};
 use super::undo::reader::{Reader, SOURCE};
 use super::widen;
@@ -36,6 +37,7 @@ pub static FLAGS: &[Flag] = &[
     flag("min-mod-rev", Kind::Int, "0", "leave out keys modified before this revision"),
     flag("max-mod-rev", Kind::Int, "0", "leave out keys modified after this revision"),
     flag("stream", Kind::Bool, "false", "receive the result in chunks"),
+    decode::FLAG,
     SOURCE,
     ANY_DIGEST,
     IDENTITY,
@@ -45,6 +47,9 @@ pub static FLAGS: &[Flag] = &[
 
 pub fn run(context: &mut Context) -> Result<(), Failure> {
     let request = request(&context.flags)?;
+    if context.flags.bool(decode::FLAG.name) {
+        return decode::run(context, request);
+    }
     match Reader::open(context, SOURCE.name)? {
         Reader::Cluster(client) => {
             let streams = context.flags.bool("stream");
@@ -85,20 +90,29 @@ fn print_stored(printer: &Printer, view: &View, request: RangeRequest) -> Result
         }
         Ok(response)
     };
-    let is_in_order = request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend;
-    let is_list = !request.range_end.is_empty() && request.limit == 0 && !request.count_only;
-    if !is_in_order || !is_list || !matches!(printer.format, Format::Simple | Format::Json) {
+    if !is_whole_list(&request) || !matches!(printer.format, Format::Simple | Format::Json) {
         return printer.range(&read(&request)?);
     }
+    printer.pages(stored_pages(view, &request).map(|page| read(&page?)))
+}
+
+/// Whether a request is for all keys of a range, in their order. Such a list can be read in pages.
+pub(super) fn is_whole_list(request: &RangeRequest) -> bool {
+    let is_in_order = request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend;
+    is_in_order && !request.range_end.is_empty() && request.limit == 0 && !request.count_only
+}
+
+/// The requests for the pages of a whole list.
+pub(super) fn stored_pages(view: &View, request: &RangeRequest) -> impl Iterator<Item = Result<RangeRequest, Failure>> {
     let mut next = Some(request.key.clone());
-    printer.pages(std::iter::from_fn(|| {
+    std::iter::from_fn(move || {
         let (key, options) =
             (next.take()?, RangeOptions { rev: request.revision, limit: PAGE_KEYS, ..Default::default() });
-        Some(view.heads(&key, &request.range_end, options).map_err(failed).and_then(|heads| {
+        Some(view.heads(&key, &request.range_end, options).map_err(failed).map(|heads| {
             next = heads.kvs.get(PAGE_KEYS - 1).map(|last| Bytes::from([&last.key[..], b"\0"].concat()));
-            read(&RangeRequest { key, range_end: next.clone().unwrap_or(request.range_end.clone()), ..request.clone() })
+            RangeRequest { key, range_end: next.clone().unwrap_or(request.range_end.clone()), ..request.clone() }
         }))
-    }))
+    })
 }
 
 /// Builds the request from flags and arguments.

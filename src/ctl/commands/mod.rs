@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod compaction;
 pub(crate) mod completion;
 mod confirm;
+mod decode;
 pub mod defrag;
 pub mod del;
 mod difference;

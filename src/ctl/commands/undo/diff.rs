@@ -14,17 +14,19 @@ use serde_json::json;
 
 use super::archived::Archived;
 use super::clocks::Clocks;
+use super::kubernetes::scope;
 use super::listing::Listing;
 use super::past::{self, End, Written};
 use super::reader::{Reader, SOURCE, Stored, revision_in};
 use super::selection::{PATTERN, PREFIX, Selection};
 use super::span::{self, ARCHIVE, check_order, revision, stretches, target};
 use super::states::{self, Change, State, Values};
-use super::{kubernetes, requests, shown};
+use super::{requests, shown};
 use crate::client::Client;
 use crate::commands::archive::{IDENTITY, INSTANCE, TIMELINE};
 use crate::commands::snapshot::{ANY_DIGEST, failed};
 use crate::flags::{Flags, Kind, flag};
+use crate::kubernetes::changes;
 use crate::offline::replay::Replay;
 use crate::progress::Stages;
 use crate::tree::Command;
@@ -34,8 +36,9 @@ pub(crate) const DIFF: Command = Command {
     flags: &[
         PREFIX,
         PATTERN,
-        kubernetes::NAMESPACE,
-        kubernetes::PREFIX,
+        scope::NAMESPACE,
+        scope::RESOURCE,
+        scope::PREFIX,
         flag("from", Kind::Text, "", "the earlier state: a revision, or a time like \"10m ago\""),
         flag("to", Kind::Text, "", "the later state (the newest by default)"),
         SOURCE,
@@ -46,7 +49,7 @@ pub(crate) const DIFF: Command = Command {
         TIMELINE,
     ],
     long: "With --write-out=simple every key is a line of comma-separated items: revision and time of its last change;
-added, changed or deleted; key.
+added, changed or deleted; key. A changed object of Kubernetes has one more item: its changed fields and their writers.
 ",
     ..leaf(
         "diff",
@@ -83,7 +86,7 @@ fn diff(context: &mut Context) -> Result<(), Failure> {
         Reader::Stored(Stored::Snapshot(store)) => diff.in_snapshot(&store.applier.view(), targets)?,
     }
     diff.stages.clear();
-    diff.listing.finish(&["revision", "time", "change", "key"])
+    diff.listing.finish(&["revision", "time", "change", "key", "fields"])
 }
 
 impl Diff<'_> {
@@ -172,24 +175,24 @@ impl Diff<'_> {
                 revision => revision,
             }));
             let times = times(&revisions);
-            for (Change { key, old, mod_revision, .. }, revision) in changes.into_iter().zip(revisions) {
-                let what = old.map_or("added", |_| if mod_revision == 0 { "deleted" } else { "changed" });
+            for (Change { key, old, mod_revision, value, .. }, revision) in changes.into_iter().zip(revisions) {
+                let what = old.as_ref().map_or("added", |_| if mod_revision == 0 { "deleted" } else { "changed" });
                 let time = times.get(&revision).copied().map(time::show);
                 listing.add(
                     || {
-                        vec![
-                            revision.to_string(),
-                            time.as_deref().unwrap_or("-").to_owned(),
-                            what.to_owned(),
-                            shown(&key),
-                        ]
+                        let time = time.as_deref().unwrap_or("-").to_owned();
+                        let fields = old.filter(|_| mod_revision != 0).and_then(|old| {
+                            let [old, new] = [&old.value, &value].map(|value| selection.kubernetes.read(&key, value));
+                            changes::fields_and_writers(Some(&old), &new, selection.detail(&key))
+                        });
+                        [revision.to_string(), time, what.to_owned(), shown(&key)].into_iter().chain(fields).collect()
                     },
                     || json!({ "revision": revision, "time": time, "change": what, "key": base64(&key) }),
                 );
             }
             Ok(())
         };
-        states::compare(selection, both, Values::Dropped, stages, &mut print).map(drop)
+        states::compare(selection, both, Values::Compared, stages, &mut print).map(drop)
     }
 }
 

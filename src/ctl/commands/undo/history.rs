@@ -1,6 +1,7 @@
 //! `history`: every write of the selected keys, in the order of revisions. Each is printed as it is found.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use lockstep_core::member::archive::catalog::Target;
 use lockstep_core::mvcc::View;
@@ -13,17 +14,20 @@ use serde_json::json;
 
 use super::archived::Archived;
 use super::clocks::Clocks;
+use super::kubernetes::scope;
 use super::listing::Listing;
 use super::past::{self, End, Written};
 use super::reader::{Reader, SOURCE, Stored, revision_in};
 use super::selection::{PATTERN, PREFIX, Selection};
 use super::span::{self, ARCHIVE, Window};
-use super::{kubernetes, requests, shown, shown_value, states};
+use super::{requests, shown, shown_value, states};
 use crate::client::Client;
 use crate::commands::archive::{IDENTITY, INSTANCE, TIMELINE};
 use crate::commands::snapshot::{ANY_DIGEST, failed};
 use crate::flags::{Flags, Kind, flag};
+use crate::kubernetes::changes;
 use crate::offline::{archive, replay};
+use crate::printer::Format;
 use crate::progress::Stages;
 use crate::tree::Command;
 use crate::{Action, Context, Failure, leaf, say_error};
@@ -32,8 +36,9 @@ pub(crate) const HISTORY: Command = Command {
     flags: &[
         PREFIX,
         PATTERN,
-        kubernetes::NAMESPACE,
-        kubernetes::PREFIX,
+        scope::NAMESPACE,
+        scope::RESOURCE,
+        scope::PREFIX,
         flag("from", Kind::Text, "", "only the changes after this revision or time"),
         flag("to", Kind::Text, "", "only the changes up to this revision or time"),
         SOURCE,
@@ -46,7 +51,8 @@ pub(crate) const HISTORY: Command = Command {
     long:
         "With --write-out=simple every change is a line of comma-separated items: revision, time, user, put or delete,
 key, value. Only an archive knows users: for a single key from elsewhere, user and key are left out. Members know the
-times since their last start. Long values are cut; --write-out=json has everything whole.
+times since their last start. Long values are cut; --write-out=json has everything whole. Of an object of Kubernetes,
+the changed fields and their writer are shown.
 ",
     ..leaf(
         "history",
@@ -62,6 +68,9 @@ const EVENT_BYTES: usize = 256;
 
 struct List<'a> {
     out: Listing<'a>,
+    selection: &'a Selection,
+    /// JSON has the bytes.
+    shows_objects: bool,
     /// Without user and key.
     is_short: bool,
 }
@@ -83,6 +92,8 @@ fn history(context: &mut Context) -> Result<(), Failure> {
     let reader = Reader::open(context, ARCHIVE.name)?;
     let mut list = List {
         out: Listing::new(&context.printer)?,
+        selection: &selection,
+        shows_objects: context.printer.format != Format::Json,
         is_short: selection.key.is_some() && !matches!(reader, Reader::Stored(Stored::Archive(_))),
     };
     let read = match reader {
@@ -111,7 +122,7 @@ fn in_cluster(client: Client, flags: &Flags, selection: &Selection, list: &mut L
     }));
     let (mut clocks, mut stages, mut printed) = (Clocks::read(&client, false), Stages::default(), None);
     while printed < Some(until) {
-        let compacted = feeds.iter_mut().find_map(|feed| feed.fill(&client, selection, until).transpose());
+        let compacted = feeds.iter_mut().find_map(|feed| feed.fill(&client, list, until).transpose());
         if let Some(compacted) = compacted.transpose()? {
             if let Some(printed) = printed {
                 let text = format!("the history up to revision {compacted} was compacted while it was read");
@@ -191,7 +202,7 @@ fn in_archive(
 }
 
 fn in_snapshot(
-    view: &View,
+    view: &Arc<View>,
     (from, to): (Target, Target),
     selection: &Selection,
     list: &mut List,
@@ -225,15 +236,25 @@ fn say_compacted(revision: i64) {
 
 impl Feed {
     /// Reads further events, unless it has some. Returns the revision of a compaction that has removed the next ones.
-    fn fill(&mut self, client: &Client, selection: &Selection, until: i64) -> Result<Option<i64>, Failure> {
+    fn fill(&mut self, client: &Client, list: &List, until: i64) -> Result<Option<i64>, Failure> {
         while self.events.is_empty() && self.reached < until {
             let request = WatchCreateRequest { start_revision: self.reached + 1, ..self.request.clone() };
             let mut bytes = 0;
             let end = past::events(client, request, until, &mut |change| {
-                bytes += EVENT_BYTES + change.kv.key.len() + change.kv.value.len();
-                self.events.extend(Some(change).filter(|change| selection.has(&change.kv.key)));
+                let previous_bytes = change.previous_value().map_or(0, |value| value.len());
+                bytes += EVENT_BYTES + change.kv.key.len() + change.kv.value.len() + previous_bytes;
+                self.events.extend(Some(change).filter(|change| list.selection.has(&change.kv.key)));
                 bytes < WATCH_BYTES
             })?;
+            // The replaced values double the traffic, so they are requested only once an object needs one.
+            let is_update = |Written { kv, .. }: &Written| {
+                kv.version > 1 && list.selection.kubernetes.read(&kv.key, &kv.value).object().is_some()
+            };
+            if list.shows_objects && !self.request.prev_kv && self.events.iter().any(is_update) {
+                self.request.prev_kv = true;
+                self.events.clear();
+                continue;
+            }
             match end {
                 End::Reached(revision) => self.reached = revision,
                 End::Compacted(revision) => return Ok(Some(revision)),
@@ -258,22 +279,31 @@ impl Feed {
 }
 
 impl List<'_> {
-    fn add(&mut self, Written { kv, is_deletion, unix_ms, user }: Written) {
-        let (time, change) = (unix_ms.map(time::show), if is_deletion { "delete" } else { "put" });
+    fn add(&mut self, written: Written) {
+        let Written { kv, is_deletion, unix_ms, user, .. } = &written;
+        let (time, change) = (unix_ms.map(time::show), if *is_deletion { "delete" } else { "put" });
         let (KeyValue { key, value, mod_revision, lease, .. }, user) = (kv, user.as_deref());
         let row = || {
-            let (unknown, value) = (|| "-".to_owned(), if is_deletion { String::new() } else { shown_value(&value) });
+            let unknown = || "-".to_owned();
+            let value = if *is_deletion { String::new() } else { put_text(self.selection, &written) };
             let (time, user) =
                 (time.clone().unwrap_or_else(unknown), user.map_or_else(unknown, |it| shown(it.as_bytes())));
-            columns(self.is_short, [mod_revision.to_string(), time, user, change.to_owned(), shown(&key), value])
+            columns(self.is_short, [mod_revision.to_string(), time, user, change.to_owned(), shown(key), value])
         };
         self.out.add(row, || {
             json!({
                 "revision": mod_revision, "time": time, "user": user, "change": change,
-                "key": base64(&key), "value": base64(&value), "lease": lease,
+                "key": base64(key), "value": base64(value), "lease": lease,
             })
         });
     }
+}
+
+fn put_text(selection: &Selection, written: &Written) -> String {
+    let KeyValue { key, value, .. } = &written.kv;
+    let new = selection.kubernetes.read(key, value);
+    let old = new.object().and_then(|_| written.previous_value()).map(|old| selection.kubernetes.read(key, &old));
+    changes::fields_and_writers(old.as_ref(), &new, selection.detail(key)).unwrap_or_else(|| shown_value(value))
 }
 
 fn columns<T>(is_short: bool, [revision, time, user, change, key, value]: [T; 6]) -> Vec<T> {

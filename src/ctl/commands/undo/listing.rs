@@ -45,10 +45,15 @@ impl Listing<'_> {
         emit_live(std::mem::take(&mut self.text).as_bytes());
     }
 
+    /// Rows may lack the last columns. A table omits those that no row has.
     pub(super) fn finish(mut self, head: &[&str]) -> Result<(), Failure> {
         self.flush();
         match self.printer.format {
-            Format::Table => return self.printer.listing(head, self.rows, &Value::Null),
+            Format::Table => {
+                let width = self.rows.iter().map(Vec::len).max().unwrap_or(head.len());
+                self.rows.iter_mut().for_each(|row| row.resize(width, String::new()));
+                return self.printer.listing(&head[..width], self.rows, &Value::Null);
+            }
             Format::Json => emit_live(if self.count == 0 { b"[]\n" } else { b"]\n" }),
             _ => {}
         }

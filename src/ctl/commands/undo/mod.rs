@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! selection   the keys that the flags name
-//! kubernetes  the keys of a namespace, and whether it is being deleted
+//! kubernetes  what keeps Kubernetes working after an undo
 //! reader      the cluster, a snapshot or an archive; also for `get` and `du`
 //! span        `--from` and `--to`
 //! source      finds the state to return to
@@ -15,7 +15,8 @@
 //! history     the command `history`
 //! diff        the command `diff`
 //! listing     prints their lists
-//! plan        shows the plan of `undo`
+//! plan        the changes that `undo` makes, and those that it leaves alone
+//! report      prints the plan and the result
 //! commands    the commands that resume it and take it back
 //! write       carries it out
 //! requests    repeats requests
@@ -31,6 +32,7 @@ mod listing;
 mod past;
 mod plan;
 pub(super) mod reader;
+mod report;
 mod requests;
 mod selection;
 mod source;
@@ -38,18 +40,20 @@ mod span;
 mod states;
 mod write;
 
-use bytes::Bytes;
 use lockstep_core::member::archive::catalog::Target;
-use lockstep_host::golang::{base64, quote};
+use lockstep_host::golang::quote;
 use lockstep_host::text::time;
-use serde::Serialize;
-use serde_json::{Value, json};
 
 use self::archived::Archived;
 pub(super) use self::commands::{global_flags, word};
 pub(crate) use self::diff::DIFF;
 pub(crate) use self::history::HISTORY;
-use self::plan::Plan;
+use self::kubernetes::deletion::LaterWrites;
+use self::kubernetes::review::PlanReview;
+use self::kubernetes::rules::{SKIP, SKIP_DELETION, SkippedChecks};
+use self::kubernetes::scope;
+use self::plan::{Fate, Plan};
+use self::report::{Outcome, Report};
 use self::selection::Selection;
 use self::source::{OTHER_HISTORY, Old, Sources};
 use self::states::{Change, Comparison, State, Values};
@@ -61,13 +65,16 @@ use crate::flags::{Flag, Kind, flag};
 use crate::printer::Format;
 use crate::progress::Stages;
 use crate::tree::Command;
-use crate::{Action, Context, Failure, code, emit, leaf, say_error, say_error_bytes};
+use crate::{Action, Context, Failure, code, leaf, say_error};
 
 pub(crate) const UNDO: Command = Command {
     flags: FLAGS,
     long:
         "Writes the old values as new revisions, and deletes the keys that did not exist then. A key that changes after
 the plan was made is left alone, and so is one whose lease has ended, or that belongs to a lock or election.
+
+For a namespace, a custom resource or an object of Kubernetes, no moment is needed: what its last deletion has taken
+along returns, and nothing else changes.
 ",
     ..leaf(
         "undo",
@@ -80,9 +87,12 @@ the plan was made is left alone, and so is one whose lease has ended, or that be
 const FLAGS: &[Flag] = &[
     selection::PREFIX,
     selection::PATTERN,
-    kubernetes::NAMESPACE,
-    kubernetes::PREFIX,
-    kubernetes::UNCHECKED,
+    scope::NAMESPACE,
+    scope::RESOURCE,
+    scope::PREFIX,
+    SKIP,
+    SKIP_DELETION,
+    ONLY_MISSING,
     TO_REVISION,
     TO_TIME,
     TO_INDEX,
@@ -105,6 +115,8 @@ const FLAGS: &[Flag] = &[
     YES,
 ];
 
+const ONLY_MISSING: Flag =
+    flag("only-missing", Kind::Bool, "false", "recreate deleted keys, but change and delete none that exist");
 const INCLUDE_LOCKS: Flag =
     flag("include-locks", Kind::Bool, "false", "also undo keys that are named after their live lease, as locks are");
 const INCLUDE_DELETED: Flag =
@@ -121,24 +133,14 @@ struct Undo<'a> {
     archive: Option<Archived>,
     old: Old,
     planned_at: i64,
-    is_json: bool,
-}
-
-/// `-w json` has these fields, and scripts rely on them.
-#[derive(Default, Serialize)]
-struct Outcome {
-    revision: i64,
-    planned_at: i64,
-    changes: Vec<Value>,
-    left: Vec<Value>,
-    is_carried_out: bool,
-    resume: Option<String>,
-    revert: Option<String>,
+    skipped: SkippedChecks,
+    report: Report,
 }
 
 fn undo(context: &mut Context) -> Result<(), Failure> {
     let selection = Selection::of(&context.flags, "undo")?;
     let target = archive::target(&context.flags)?;
+    let skipped = SkippedChecks::of(&context.flags)?;
     commands::drop_repeated(context);
     // A printed command names its cluster, also in a shell whose variable names another member.
     let overridden = context.flags.changed("endpoints").then_some("ETCDCTL_ENDPOINTS");
@@ -159,127 +161,156 @@ fn undo(context: &mut Context) -> Result<(), Failure> {
         0 => states::revision(&client, &selection)?,
         given => given,
     };
-    let is_json = context.printer.format == Format::Json;
+    let report = Report { is_json: context.printer.format == Format::Json };
     let mut outcome = Outcome { revision: old.revision, planned_at, ..Outcome::default() };
-    let undo = Undo { context, client: &client, selection: &selection, sources, archive, old, planned_at, is_json };
-    let result = undo.run(target, stages, &mut outcome);
-    if is_json && (result.is_ok() || outcome.is_carried_out) {
-        emit(format!("{}\n", json!(outcome)).as_bytes());
+    let mut plan = Plan::new(&client, planned_at, flags.bool(INCLUDE_LOCKS.name));
+    let selection = &selection;
+    let undo = Undo { context, client: &client, selection, sources, archive, old, planned_at, skipped, report };
+    let result = undo.run(target, stages, &mut plan, &mut outcome);
+    if undo.report.is_json && (result.is_ok() || outcome.is_carried_out) {
+        outcome.print(&plan)?;
     }
-    result
+    result?;
+    match (plan.shortfall(), plan.faults.len()) {
+        _ if flags.bool(DRY_RUN.name) => Ok(()),
+        (0, 0) => Ok(()),
+        (0, faults) => Err(failed(format!("objects that have returned, but do not work: {faults}"))),
+        (left, _) => Err(failed(format!("keys that were left alone: {left}"))),
+    }
 }
 
 impl Undo<'_> {
-    fn run(&self, target: Target, mut stages: Stages, outcome: &mut Outcome) -> Result<(), Failure> {
-        let (flags, namespaces, revision) = (&self.context.flags, &self.selection.namespaces, self.old.revision);
-        let guarded = if flags.bool(kubernetes::UNCHECKED.name) { Vec::new() } else { namespaces.keys() };
-        let (olds, now) = (self.old.state(self.client).get(&guarded)?, State::Cluster(self.client, 0));
+    fn run(
+        &self,
+        target: Target,
+        mut stages: Stages,
+        plan: &mut Plan<'_>,
+        outcome: &mut Outcome,
+    ) -> Result<(), Failure> {
+        let (Undo { client, selection, report, .. }, flags, revision) = (self, &self.context.flags, self.old.revision);
+        let planned = self.sources.planned(self.archive.as_ref(), self.planned_at, &mut stages)?;
         stages.clear();
-        kubernetes::check(&guarded, &olds, &now)?.iter().for_each(|warning| say_error(warning));
-        let (mut changes, Comparison { selected, namespaces: seen, .. }) = self.compare(&mut stages)?;
+        // If a resumed plan's revision is gone, the newest state stands in: its revisions tell which keys have been
+        // written since.
+        let new = match &planned {
+            Some(planned) => planned.state(client),
+            None => State::Cluster(client, states::revision(client, selection)?),
+        };
+        let old = self.old.state(client);
+        let mut review = PlanReview::new(selection, (&old, &new), &self.skipped, self.only_missing())?;
+        let found =
+            self.compare((&old, &new), planned.is_none(), &mut stages, &mut |change| review.add(plan, change))?;
         // After an interrupted undo, the way back may name a namespace of which nothing has returned yet.
-        if selected == 0 || !flags.bool(kubernetes::UNCHECKED.name) {
-            namespaces.check_seen(&seen, revision)?;
+        if found.selected == 0 || !self.skipped.has_deletion() {
+            selection.kubernetes.check_seen(&found.namespaces, revision)?;
         }
-        namespaces.check_no_others(&changes)?;
-        if selected == 0 {
-            let text = format!("no key matches {}, now or at revision {revision}", self.selection.flags());
-            self.say(&format!("Nothing to undo: {text}.\n"));
+        if found.selected == 0 {
+            let text = format!("no key matches {}, now or at revision {revision}", selection.flags());
+            report.say(&format!("Nothing to undo: {text}.\n"));
             return Ok(());
         }
-        let newer: Vec<Change> = changes.extract_if(.., |change| change.mod_revision > self.planned_at).collect();
-        let plan = Plan::new(self.client, changes, flags.bool(INCLUDE_LOCKS.name), &mut stages)?;
-        self.say(&plan.text(flags.bool("dry-run") && !self.is_json, !namespaces.is_empty()));
-        if self.is_json {
-            (outcome.changes, outcome.left) = (plan.listed(), plan.left().map(left_alone).collect());
-        }
-        if plan.changes.is_empty() && newer.is_empty() {
-            let why = match plan.ended.is_empty() {
-                _ if !plan.locks.is_empty() => format!("the keys that differ from revision {revision} are left alone"),
-                true => format!("the keys are as they were at revision {revision}"),
-                false => format!("the keys that differ from revision {revision} cannot return without their leases"),
-            };
-            self.say(&format!("Nothing to undo: {why}.\n"));
+        let later = self.sources.later(self.archive.as_ref(), &self.old, states::revision(client, selection)?);
+        let later = LaterWrites { since: later.since.filter(|_| !found.has_diverged), ..later };
+        review.complete(plan, &later, &mut stages)?;
+        let is_dry_run = flags.bool(DRY_RUN.name);
+        let deleted = report.plan(plan, selection, is_dry_run, &mut stages)?;
+        report.say(&review.remarks(is_dry_run));
+        outcome.changes = plan.with(|fate| *fate == Fate::Written);
+        let total = plan.with(|fate| matches!(fate, Fate::Written | Fate::Failed(_))).len();
+        if total == 0 {
+            report.say(&format!("Nothing to undo: {}.\n", self.why_nothing(plan)));
             return Ok(());
         }
-        if namespaces.is_empty() {
-            kubernetes::check_changes(&plan.changes, &now, flags.bool(kubernetes::UNCHECKED.name))?;
-        }
-        let deleted = plan.changes.iter().filter(|change| change.old.is_none()).count();
-        let work = format!("write {} keys and delete {deleted}", plan.changes.len() - deleted);
-        let at =
-            if let Target::Time { unix_ms } = target { format!(", at {}", time::show(unix_ms)) } else { String::new() };
-        self.say(&format!("Plan: {work}, to return to revision {revision}{at}.\n"));
+        let work = format!("write {} keys and delete {deleted}", outcome.changes.len() as u64 - deleted);
+        let at = match target {
+            Target::Time { unix_ms } => format!(", at {}", time::show(unix_ms)),
+            _ if self.old.is_before_deletion => ", before the deletion began".to_owned(),
+            _ => String::new(),
+        };
+        report.say(&format!("Plan: {work}, to return to revision {revision}{at}.\n"));
+        let is_stopped = !is_dry_run && review.check_controllers(&later, &mut stages)?;
         if !confirm(flags, "Carry it out?")? {
             return Ok(());
         }
         // The question may have been open for a long time.
-        kubernetes::check(&guarded, &olds, &now)?;
+        review.check_again(client)?;
         self.print_commands(outcome);
-        let total = plan.changes.len() + newer.len();
-        let mut left = write::carry_out(self.client, &plan.changes, &mut stages)?;
-        drop(stages);
-        left.extend(newer.into_iter().map(|change| (change.key, write::CHANGED.to_owned())));
-        outcome.left.extend(left.iter().map(|(key, why)| left_alone((key, why))));
+        write::carry_out(client, plan, &mut stages)?;
         outcome.is_carried_out = true;
-        left.iter().for_each(|(key, why)| self.say(&format!("! {}: {why}\n", shown(key))));
-        self.say(&format!("Returned {} of {total} keys to revision {revision}.\n", total - left.len()));
-        if left.is_empty() { Ok(()) } else { Err(failed(format!("keys that were left alone: {}", left.len()))) }
+        let known_faults = plan.faults.len();
+        review.follow_up(client, plan, &mut stages)?;
+        drop(stages);
+        let failures = plan.with(|fate| matches!(fate, Fate::Failed(_)));
+        report.reasons(plan, &failures)?;
+        report.faults(plan, known_faults)?;
+        report.say(&format!("Returned {} of {total} keys to revision {revision}.\n", total - failures.len()));
+        if !failures.is_empty() && plan.shortfall() == 0 {
+            report.say("Kubernetes' controllers replace the others.\n");
+        }
+        if is_stopped {
+            report.say("Start kube-controller-manager again.\n");
+        }
+        Ok(())
     }
 
-    /// Beside JSON, a person still needs the plan before the question, and the commands before an interruption.
-    fn say(&self, text: &str) {
-        if self.is_json { say_error_bytes(text.as_bytes()) } else { emit(text.as_bytes()) }
+    fn only_missing(&self) -> bool {
+        self.old.is_before_deletion || self.context.flags.bool(ONLY_MISSING.name)
     }
 
-    /// Compares the old state with that of the plan. If a resumed plan's revision is gone, the newest state stands in:
-    /// its revisions tell which keys have been written since.
-    fn compare(&self, stages: &mut Stages) -> Result<(Vec<Change>, Comparison), Failure> {
-        let (client, old) = (self.client, &self.old);
-        let planned = self.sources.planned(self.archive.as_ref(), self.planned_at, stages)?;
-        stages.clear();
-        let new = match &planned {
-            Some(planned) => planned.state(client),
-            None => State::Cluster(client, states::revision(client, self.selection)?),
-        };
-        let mut changes: Vec<Change> = Vec::new();
-        let mut keep = |some| {
-            changes.extend(some);
-            Ok(())
-        };
-        let found = states::compare(self.selection, (&old.state(client), &new), Values::Kept, stages, &mut keep)?;
+    /// Passes on the changes between the old state and that of the plan, or else the newest one.
+    fn compare(
+        &self,
+        both: (&State<'_>, &State<'_>),
+        is_plan_compacted: bool,
+        stages: &mut Stages,
+        take: &mut dyn FnMut(&Change) -> Result<(), Failure>,
+    ) -> Result<Comparison, Failure> {
+        let mut has_deleted = false;
+        let found = states::compare(self.selection, both, Values::All, stages, &mut |changes| {
+            has_deleted |= changes.iter().any(|change| change.mod_revision == 0);
+            changes.iter().try_for_each(&mut *take)
+        })?;
         stages.clear();
         if found.has_diverged {
-            let text =
-                format!("the old state is of another history: this cluster never had it at revision {}", old.revision);
-            self.sources.check_foreign(&text, old.must_be_own)?;
+            let revision = self.old.revision;
+            let text = format!("the old state is of another history: this cluster never had it at revision {revision}");
+            self.sources.check_foreign(&text, self.old.must_be_own)?;
         }
-        let may_be_deleted_since = planned.is_none() && changes.iter().any(|change| change.mod_revision == 0);
-        if may_be_deleted_since && !self.context.flags.bool(INCLUDE_DELETED.name) {
+        if is_plan_compacted && has_deleted && !self.context.flags.bool(INCLUDE_DELETED.name) {
             return Err(failed(format!(
                 "revision {} is compacted, so keys that clients have deleted since the plan was made would return, \
                  too. To accept that, give --{}",
                 self.planned_at, INCLUDE_DELETED.name
             )));
         }
-        Ok((changes, found))
+        Ok(found)
+    }
+
+    fn why_nothing(&self, plan: &Plan<'_>) -> String {
+        let (revision, left) = (self.old.revision, plan.with(|fate| fate.reason().is_some()));
+        match left.iter().all(|position| *plan.fate(*position) == Fate::LeaseEnded) {
+            _ if left.is_empty() && self.only_missing() => format!("the keys of revision {revision} all exist"),
+            _ if left.is_empty() => format!("the keys are as they were at revision {revision}"),
+            true => format!("the keys that differ from revision {revision} cannot return without their leases"),
+            false => format!("the keys that differ from revision {revision} are left alone"),
+        }
     }
 
     fn print_commands(&self, outcome: &mut Outcome) {
         let (Context { program, flags, .. }, planned_at) = (self.context, self.planned_at);
         let locks = if flags.bool(INCLUDE_LOCKS.name) { " --include-locks" } else { "" };
         let command = format!("{program} undo{} {}{locks}", commands::connection(flags), self.selection.flags());
-        let kept = [kubernetes::UNCHECKED.name, OTHER_HISTORY.name, INCLUDE_DELETED.name];
-        let resume = String::from_iter(kept.iter().filter(|name| flags.bool(name)).map(|name| format!("--{name} ")));
-        let resume = resume + &self.old.flags;
+        let kept = [OTHER_HISTORY.name, INCLUDE_DELETED.name].into_iter().filter(|name| flags.bool(name));
+        let kept = kept.chain(self.only_missing().then_some(ONLY_MISSING.name));
+        let resume = String::from_iter(kept.map(|name| format!("--{name} "))) + &self.skipped.flag() + &self.old.flags;
         // The way back may well delete the namespace again.
-        let is_unchecked = !self.selection.namespaces.is_empty() || flags.bool(kubernetes::UNCHECKED.name);
-        let back = if is_unchecked { format!("--{} ", kubernetes::UNCHECKED.name) } else { String::new() };
+        let is_unchecked = !self.selection.kubernetes.is_empty() || self.skipped.has_deletion();
+        let back = if is_unchecked { format!("--{} ", SKIP_DELETION.name) } else { String::new() };
         let back = back + &self.sources.fallback(self.archive.as_ref());
         let resume = outcome.resume.insert(format!("{command} {resume} --planned-at {planned_at}"));
-        self.say(&format!("If this is interrupted, resume it with: {resume}\n"));
+        self.report.say(&format!("If this is interrupted, resume it with: {resume}\n"));
         let revert = outcome.revert.insert(format!("{command} {back}--to-revision {planned_at}"));
-        self.say(&format!("To undo it: {revert}\n"));
+        self.report.say(&format!("To undo it: {revert}\n"));
         if flags.changed("auth-jwt-token") {
             say_error("These commands need the token in ETCDCTL_AUTH_JWT_TOKEN.");
         }
@@ -299,8 +330,4 @@ fn shown_value(value: &[u8]) -> String {
         0..=SHOWN_BYTES => shown(value),
         bytes => format!("{}… ({bytes} bytes)", shown(&value[..SHOWN_BYTES])),
     }
-}
-
-fn left_alone((key, why): (&Bytes, &str)) -> Value {
-    json!({ "key": base64(key), "why": why })
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{self, RangeOptions, Read, Revision};
 use lockstep_host::client::watch::Watches;
@@ -22,12 +23,20 @@ const PAGE_ROWS: usize = 1_000;
 const PAGE_BYTES: usize = 8 << 20;
 
 /// A put or a deletion.
-pub(super) struct Written {
+pub(crate) struct Written {
     pub kv: KeyValue,
     pub is_deletion: bool,
     pub unix_ms: Option<u64>,
     /// Only the log of an archive tells it.
     pub user: Option<Arc<str>>,
+    pub previous: PreviousValue,
+}
+
+/// Where the value is that a write has replaced.
+pub(crate) enum PreviousValue {
+    Unknown,
+    Sent(Bytes),
+    InStore(Arc<View>),
 }
 
 /// How a watch has ended.
@@ -40,7 +49,19 @@ pub(super) enum End {
 
 impl Written {
     pub(super) fn new(kv: KeyValue, is_deletion: bool) -> Written {
-        Written { kv, is_deletion, unix_ms: None, user: None }
+        Written { kv, is_deletion, unix_ms: None, user: None, previous: PreviousValue::Unknown }
+    }
+
+    /// `None` if there was none, or if it is compacted.
+    pub(super) fn previous_value(&self) -> Option<Bytes> {
+        match &self.previous {
+            PreviousValue::Sent(value) => Some(value.clone()),
+            PreviousValue::InStore(view) if self.kv.version > 1 => {
+                let options = RangeOptions { rev: self.kv.mod_revision - 1, ..RangeOptions::default() };
+                view.range(&self.kv.key, b"", options).ok()?.kvs.pop().map(|kv| kv.value)
+            }
+            _ => None,
+        }
     }
 }
 
@@ -76,7 +97,8 @@ pub(super) fn events(
             let mut goes_on = true;
             for event in watched.events.into_iter().filter(|event| revision_of(event) <= until) {
                 let is_deletion = event.r#type() == EventType::Delete;
-                goes_on &= take(Written::new(event.kv.unwrap_or_default(), is_deletion));
+                let previous = event.prev_kv.map_or(PreviousValue::Unknown, |kv| PreviousValue::Sent(kv.value));
+                goes_on &= take(Written { previous, ..Written::new(event.kv.unwrap_or_default(), is_deletion) });
             }
             if let Some(reached) = reached.filter(|reached| *reached >= until || !goes_on) {
                 return Ok(End::Reached(reached.min(until)));
@@ -88,13 +110,16 @@ pub(super) fn events(
 }
 
 /// Passes on the changes in a store from `next` on, and moves `next` behind them.
-pub(super) fn rows(view: &View, next: &mut Revision, take: &mut dyn FnMut(Written)) -> Result<(), read::Error> {
+pub(super) fn rows(view: &Arc<View>, next: &mut Revision, take: &mut dyn FnMut(Written)) -> Result<(), read::Error> {
     *next = Revision { main: view.compact_rev(), sub: 0 }.max(*next);
     loop {
         let rows = view.rows_within(*next, PAGE_ROWS, PAGE_BYTES)?.rows;
         let Some(last) = rows.last() else { return Ok(()) };
         *next = Revision { sub: last.revision.sub + 1, ..last.revision };
-        rows.iter().try_for_each(|row| row.decode().map(|kv| take(Written::new(kv, row.is_tombstone()))))?;
+        for row in &rows {
+            let previous = PreviousValue::InStore(view.clone());
+            take(Written { previous, ..Written::new(row.decode()?, row.is_tombstone()) });
+        }
     }
 }
 

@@ -1,129 +1,216 @@
-//! The plan of `undo`: which keys it changes and which it leaves alone, and how that is shown.
+//! The plan of `undo`: which keys it changes, in which order, and which it leaves alone.
+//!
+//! A change is known by its position. Its key and values are in a temporary file once they outgrow a buffer.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use bytes::Bytes;
-use lockstep_host::golang::base64;
-use serde_json::{Value, json};
+use prost::Message;
+use tempfile::SpooledTempFile;
 
 use super::states::Change;
-use super::write::LEASE_ENDED;
-use super::{shown, shown_value};
 use crate::Failure;
 use crate::client::Client;
+use crate::commands::difference::WRITE_BYTES;
 use crate::commands::snapshot::failed;
-use crate::progress::Stages;
 
-/// Without `--dry-run`, the plan shows this many keys.
-const SHOWN_KEYS: usize = 20;
-const SHOWN_PREFIXES: usize = 50;
-/// A prefix in the summary has at most this many slashes.
-const MOST_DEPTH: usize = 8;
+pub(super) const CHANGED: &str = "changed after the plan was made";
+pub(super) const LEASE_ENDED: &str = "its lease has ended";
 const OF_A_LOCK: &str = "it is named after its live lease, like the key of a lock; --include-locks undoes it";
+const BUFFER_BYTES: usize = 32 << 20;
+/// Half of etcd's default limit.
+const BATCH_KEYS: usize = 64;
 
-pub(super) struct Plan {
-    pub changes: Vec<Change>,
-    /// Keys whose lease has ended. They were meant to go with it, and would now stay for ever.
-    pub ended: Vec<Change>,
-    /// Keys of locks and elections. Deleting one admits a second holder, and nobody releases one that returns.
-    pub locks: Vec<Change>,
+pub(super) struct Plan<'a> {
+    client: &'a Client,
+    planned_at: i64,
+    includes_locks: bool,
+    /// Whether each lease exists.
+    leases: BTreeMap<i64, bool>,
+    file: RefCell<SpooledTempFile>,
+    entries: Vec<PlanEntry>,
+    /// Changes that are made, but leave something broken.
+    pub faults: Vec<(usize, String)>,
 }
 
-impl Plan {
-    pub(super) fn new(
-        client: &Client,
-        mut changes: Vec<Change>,
-        includes_locks: bool,
-        stages: &mut Stages,
-    ) -> Result<Plan, Failure> {
-        let lease_of = |change: &Change| change.old.as_ref().map_or(0, |old| old.lease);
-        let mut exists = BTreeMap::from([(0, true)]);
-        for (done, lease) in (0..).zip(changes.iter().map(lease_of)) {
-            if let Entry::Vacant(unknown) = exists.entry(lease) {
-                unknown.insert(client.lease_time_to_live(lease, false).map_err(failed)?.ttl >= 0);
-                stages.share("checking leases", done, changes.len() as u64);
+struct PlanEntry {
+    /// Where its change ends in the file.
+    end: u64,
+    order: WriteOrder,
+    fate: Fate,
+    /// Whether it does no harm if the change is not made.
+    is_replaceable: bool,
+}
+
+/// What becomes of a change.
+#[derive(PartialEq, Eq)]
+pub(super) enum Fate {
+    Written,
+    /// The key was meant to go with its lease, and would now stay for ever.
+    LeaseEnded,
+    /// Deleting the key of a lock or election admits a second holder, and nobody releases one that returns.
+    Lock,
+    /// A rule for Kubernetes is against it.
+    Left(Box<str>),
+    /// It was to be written, but was not, or is gone again.
+    Failed(Box<str>),
+    /// Nobody has asked for it.
+    Unrelated,
+}
+
+/// Changes are written in this order.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct WriteOrder {
+    pub stage: u8,
+    /// When the key was created, or its topmost owner.
+    create_revision: i64,
+    /// The number of owners above it.
+    pub depth: u8,
+}
+
+impl WriteOrder {
+    pub(super) const CONTAINERS: u8 = 0;
+    pub(super) const PLAIN_OBJECTS: u8 = 1;
+    pub(super) const OTHERS: u8 = 2;
+    const DELETIONS: u8 = 3;
+}
+
+impl Fate {
+    /// Why the key is left alone.
+    pub(super) fn reason(&self) -> Option<&str> {
+        match self {
+            Fate::Written | Fate::Unrelated => None,
+            Fate::LeaseEnded => Some(LEASE_ENDED),
+            Fate::Lock => Some(OF_A_LOCK),
+            Fate::Left(why) | Fate::Failed(why) => Some(why),
+        }
+    }
+}
+
+impl Plan<'_> {
+    pub(super) fn new(client: &Client, planned_at: i64, includes_locks: bool) -> Plan<'_> {
+        let (leases, file) = (BTreeMap::from([(0, true)]), RefCell::new(SpooledTempFile::new(BUFFER_BYTES)));
+        Plan { client, planned_at, includes_locks, leases, file, entries: Vec::new(), faults: Vec::new() }
+    }
+
+    /// Returns the position of the change.
+    pub(super) fn add(&mut self, change: &Change) -> Result<usize, Failure> {
+        let position = self.add_unrelated(change)?;
+        self.entries[position].fate = self.first_fate(change)?;
+        Ok(position)
+    }
+
+    /// Keeps a change that may turn out to [belong](Plan::relate) to the plan.
+    pub(super) fn add_unrelated(&mut self, change: &Change) -> Result<usize, Failure> {
+        let (start, encoded) = (self.start(self.entries.len()), change.encode_to_vec());
+        let file = self.file.get_mut();
+        file.seek(SeekFrom::Start(start)).and_then(|_| file.write_all(&encoded)).map_err(file_error)?;
+        let (stage, create_revision) =
+            change.old.as_ref().map_or((WriteOrder::DELETIONS, 0), |old| (WriteOrder::OTHERS, old.create_revision));
+        let (end, order) = (start + encoded.len() as u64, WriteOrder { stage, create_revision, depth: 0 });
+        self.entries.push(PlanEntry { end, order, fate: Fate::Unrelated, is_replaceable: false });
+        Ok(self.entries.len() - 1)
+    }
+
+    pub(super) fn relate(&mut self, position: usize) -> Result<Change, Failure> {
+        let change = self.change(position)?;
+        self.entries[position].fate = self.first_fate(&change)?;
+        Ok(change)
+    }
+
+    pub(super) fn leave(&mut self, position: usize, why: String, is_harmless: bool) {
+        self.entries[position].fate = Fate::Left(why.into());
+        self.set_replaceable(position, is_harmless);
+    }
+
+    pub(super) fn fail(&mut self, position: usize, why: String) {
+        self.entries[position].fate = Fate::Failed(why.into());
+    }
+
+    pub(super) fn set_replaceable(&mut self, position: usize, is_replaceable: bool) {
+        self.entries[position].is_replaceable |= is_replaceable;
+    }
+
+    pub(super) fn order(&mut self, position: usize) -> &mut WriteOrder {
+        &mut self.entries[position].order
+    }
+
+    pub(super) fn fate(&self, position: usize) -> &Fate {
+        &self.entries[position].fate
+    }
+
+    pub(super) fn writes(&self, position: usize) -> bool {
+        *self.fate(position) == Fate::Written
+    }
+
+    /// The positions of the changes with such a fate.
+    pub(super) fn with(&self, has: impl Fn(&Fate) -> bool) -> Vec<usize> {
+        (0..self.entries.len()).filter(|position| has(self.fate(*position))).collect()
+    }
+
+    /// The positions of the changes to make, in the order in which they are written.
+    pub(super) fn written(&self) -> Vec<usize> {
+        let mut positions = self.with(|fate| *fate == Fate::Written);
+        positions.sort_by_key(|position| self.entries[*position].order);
+        positions
+    }
+
+    /// How many changes keep the undo from being a success.
+    pub(super) fn shortfall(&self) -> usize {
+        let is_missed = |it: &&PlanEntry| matches!(it.fate, Fate::Left(_) | Fate::Failed(_)) && !it.is_replaceable;
+        self.entries.iter().filter(is_missed).count()
+    }
+
+    pub(super) fn change(&self, position: usize) -> Result<Change, Failure> {
+        let (start, mut file) = (self.start(position), self.file.borrow_mut());
+        let mut encoded = vec![0; (self.entries[position].end - start) as usize];
+        file.seek(SeekFrom::Start(start)).and_then(|_| file.read_exact(&mut encoded)).map_err(file_error)?;
+        Change::decode(Bytes::from(encoded)).map_err(|why| file_error(why.into()))
+    }
+
+    /// Takes as many changes from the front of `positions` as fit into one request. If it can, it keeps an owner and its
+    /// dependents together.
+    pub(super) fn next_batch(&self, positions: &mut &[usize]) -> Result<Vec<(usize, Change)>, Failure> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for position in positions.iter().copied().take(BATCH_KEYS) {
+            let change = self.change(position)?;
+            bytes += 2 * change.key.len() + change.old.as_ref().map_or(0, |old| old.value.len());
+            if bytes > WRITE_BYTES && !batch.is_empty() {
+                break;
             }
+            batch.push((position, change));
         }
-        stages.clear();
-        let ended = changes.extract_if(.., |change| !exists[&lease_of(change)]).collect();
-        let locks = changes.extract_if(.., |change| !includes_locks && is_lock(change)).collect();
-        Ok(Plan { changes, ended, locks })
+        let has_no_owner = |at: &usize| positions.get(*at).is_none_or(|next| self.entries[*next].order.depth == 0);
+        batch.truncate((1..=batch.len()).rfind(has_no_owner).unwrap_or(batch.len()));
+        *positions = &positions[batch.len()..];
+        Ok(batch)
     }
 
-    pub(super) fn text(&self, all_keys: bool, is_of_namespace: bool) -> String {
-        let (Plan { changes, ended, locks }, most) = (self, if all_keys { usize::MAX } else { SHOWN_KEYS });
-        let line = |change: &Change| {
-            let value = change.old.as_ref().map(|old| format!("    {}\n", shown_value(&old.value))).unwrap_or_default();
-            format!("{} {}\n{value}", ['+', '~', '-'][kind(change)], shown(&change.key))
-        };
-        let mut text: String = changes.iter().take(most).map(line).collect();
-        text.extend(ended.iter().take(most).map(|change| format!("! {}: {LEASE_ENDED}\n", shown(&change.key))));
-        text.extend(locks.iter().take(most).map(|change| format!("! {}: {OF_A_LOCK}\n", shown(&change.key))));
-        let leased: Vec<&Change> = changes.iter().filter(|change| leases(change).next().is_some()).collect();
-        text.extend(leased.iter().take(most).map(|change| format!("* {}: it has a live lease\n", shown(&change.key))));
-        if changes.len().max(ended.len()).max(locks.len()) > most {
-            text += "… --dry-run shows all keys\n";
-        }
-        if changes.len() > if is_of_namespace { 0 } else { SHOWN_KEYS } {
-            text += &self.summary();
-        }
-        let counts = [
-            ("are left alone, because their lease has ended", ended.len()),
-            ("are left alone, because they belong to locks or elections", locks.len()),
-            ("change although they have a live lease, so that a running client may rely on them", leased.len()),
-        ];
-        for (what, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
-            text += &format!("Keys that {what}: {count}.\n");
-        }
-        text
+    fn start(&self, position: usize) -> u64 {
+        position.checked_sub(1).map_or(0, |before| self.entries[before].end)
     }
 
-    /// The changes, for JSON.
-    pub(super) fn listed(&self) -> Vec<Value> {
-        let item = |change: &Change| {
-            let (what, value) =
-                (["create", "put", "delete"][kind(change)], change.old.as_ref().map(|old| base64(&old.value)));
-            json!({ "key": base64(&change.key), "change": what, "value": value })
-        };
-        self.changes.iter().map(item).collect()
-    }
-
-    /// The keys that are left alone, and why.
-    pub(super) fn left(&self) -> impl Iterator<Item = (&Bytes, &str)> {
-        let ended = self.ended.iter().map(|change| (&change.key, LEASE_ENDED));
-        ended.chain(self.locks.iter().map(|change| (&change.key, OF_A_LOCK)))
-    }
-
-    /// Counts the keys below the longest prefixes of which there are few enough.
-    fn summary(&self) -> String {
-        let depths = (1..=MOST_DEPTH).map(|depth| self.by_prefix(depth));
-        let chosen =
-            depths.reduce(|short, long| if long.len() <= SHOWN_PREFIXES || short.len() == 1 { long } else { short });
-        let mut rows: Vec<_> = chosen.into_iter().flatten().map(|(prefix, counts)| (shown(prefix), counts)).collect();
-        if rows.len() > SHOWN_PREFIXES {
-            rows.sort_by_key(|(_, counts)| std::cmp::Reverse(counts.iter().sum::<u64>()));
-            let rest = rows.split_off(SHOWN_PREFIXES - 1);
-            let sums = [0, 1, 2].map(|kind| rest.iter().map(|(_, counts)| counts[kind]).sum());
-            rows.push((format!("({} other prefixes)", rest.len()), sums));
+    fn first_fate(&mut self, change: &Change) -> Result<Fate, Failure> {
+        if change.mod_revision > self.planned_at {
+            return Ok(Fate::Failed(CHANGED.into()));
         }
-        let lines =
-            rows.iter().map(|(prefix, [back, changed, deleted])| format!("{back:8}{changed:8}{deleted:8}  {prefix}\n"));
-        format!("  return  change  delete  prefix\n{}", lines.collect::<String>())
-    }
-
-    fn by_prefix(&self, depth: usize) -> BTreeMap<&[u8], [u64; 3]> {
-        let mut counts = BTreeMap::<&[u8], [u64; 3]>::new();
-        for change in &self.changes {
-            let ends = (1..=change.key.len()).filter(|end| change.key[end - 1] == b'/');
-            counts.entry(&change.key[..ends.take(depth).last().unwrap_or(0)]).or_default()[kind(change)] += 1;
+        let lease = change.old.as_ref().map_or(0, |old| old.lease);
+        if let Entry::Vacant(unknown) = self.leases.entry(lease) {
+            unknown.insert(self.client.lease_time_to_live(lease, false).map_err(failed)?.ttl >= 0);
         }
-        counts
+        Ok(match self.leases[&lease] {
+            false => Fate::LeaseEnded,
+            true if !self.includes_locks && is_lock(change) => Fate::Lock,
+            true => Fate::Written,
+        })
     }
 }
 
 /// The leases that a key had then, and has now.
-fn leases(change: &Change) -> impl Iterator<Item = i64> {
+pub(super) fn leases(change: &Change) -> impl Iterator<Item = i64> {
     change.old.iter().map(|old| old.lease).chain([change.lease]).filter(|lease| *lease != 0)
 }
 
@@ -133,7 +220,7 @@ fn is_lock(change: &Change) -> bool {
     leases(change).flat_map(names).any(|name| change.key.ends_with(name.as_bytes()))
 }
 
-/// 0 for a key that returns, 1 for one that gets its old value, and 2 for one that is deleted.
-fn kind(change: &Change) -> usize {
-    change.old.as_ref().map_or(2, |_| usize::from(change.mod_revision != 0))
+fn file_error(why: io::Error) -> Failure {
+    let folder = std::env::temp_dir();
+    failed(format!("the plan cannot be kept in {}: {why}. Set TMPDIR to a folder with enough space", folder.display()))
 }

@@ -1,23 +1,24 @@
-//! The keys that an argument, or `--prefix`, `--pattern` and `--kubernetes-namespace` name.
+//! The keys that an argument, or `--prefix`, `--pattern` and the flags for Kubernetes name.
 
 use bytes::Bytes;
 
 use super::commands::word;
-use super::kubernetes::Namespaces;
+use super::kubernetes::scope::KubernetesScope;
 use crate::commands::widen;
 use crate::flags::{Flag, Flags, Kind, flag};
+use crate::kubernetes::changes::ChangeDetail;
 use crate::{Failure, code};
 
 pub(super) const PREFIX: Flag = flag("prefix", Kind::Text, "", "the keys with this prefix; may be given several times");
 pub(super) const PATTERN: Flag =
     flag("pattern", Kind::Text, "", "the keys that match, where * stands for any text; may be given several times");
 
-pub(super) struct Selection {
+pub(crate) struct Selection {
     /// Excludes the others.
     pub key: Option<Bytes>,
     prefixes: Vec<Vec<u8>>,
     patterns: Vec<Vec<u8>>,
-    pub namespaces: Namespaces,
+    pub kubernetes: KubernetesScope,
 }
 
 impl Selection {
@@ -26,9 +27,9 @@ impl Selection {
             key: flags.args.first().map(|key| Bytes::copy_from_slice(key)),
             prefixes: flags.texts("prefix"),
             patterns: flags.texts("pattern"),
-            namespaces: Namespaces::of(flags)?,
+            kubernetes: KubernetesScope::of(flags)?,
         };
-        let has_flags = selection.starts().next().is_some();
+        let has_flags = !selection.starts().is_empty();
         let text = if flags.args.len() > usize::from(!has_flags) {
             format!("{command} takes one key, or else --prefix or --pattern; quote patterns and times")
         } else if !has_flags && selection.key.as_ref().is_none_or(Bytes::is_empty) {
@@ -47,34 +48,36 @@ impl Selection {
         if let Some(key) = &self.key {
             return vec![(key.clone(), Bytes::new())];
         }
-        let mut starts: Vec<&[u8]> = self.starts().collect();
+        let mut starts = self.starts();
         starts.sort_unstable();
         starts.dedup_by(|later, earlier| later.starts_with(earlier));
-        starts.into_iter().map(|start| widen(start, None, true, false)).collect()
+        starts.iter().map(|start| widen(start, None, true, false)).collect()
     }
 
     pub(super) fn has(&self, key: &[u8]) -> bool {
         self.key.as_deref() == Some(key)
             || self.prefixes.iter().any(|prefix| key.starts_with(prefix))
             || self.patterns.iter().any(|pattern| matches(pattern, key))
-            || self.namespaces.has(key)
+            || self.kubernetes.has(key)
+    }
+
+    /// How much of an object of Kubernetes is shown.
+    pub(super) fn detail(&self, key: &[u8]) -> ChangeDetail {
+        if self.key.as_deref() == Some(key) { ChangeDetail::OneKey } else { ChangeDetail::List }
     }
 
     pub(super) fn flags(&self) -> String {
-        match &self.key {
-            // An argument would be taken for a flag.
-            Some(key) if key.starts_with(b"-") && !key.contains(&b'*') => return format!("--pattern={}", word(key)),
-            Some(key) => return word(key),
-            None => {}
-        }
+        // An argument that begins with a hyphen would be taken for a flag.
+        let flag = |key: &Bytes| if key.starts_with(b"-") && !key.contains(&b'*') { "--pattern=" } else { "" };
+        let key = self.key.iter().map(|key| format!("{}{}", flag(key), word(key)));
         let prefixes = self.prefixes.iter().map(|prefix| format!("--prefix {}", word(prefix)));
         let patterns = self.patterns.iter().map(|pattern| format!("--pattern {}", word(pattern)));
-        prefixes.chain(patterns).chain(self.namespaces.flags()).collect::<Vec<_>>().join(" ")
+        key.chain(prefixes).chain(patterns).chain(self.kubernetes.flags()).collect::<Vec<_>>().join(" ")
     }
 
-    fn starts(&self) -> impl Iterator<Item = &[u8]> {
+    fn starts(&self) -> Vec<Vec<u8>> {
         let literal = self.patterns.iter().filter_map(|pattern| pattern.split(|byte| *byte == b'*').next());
-        self.prefixes.iter().chain(&self.namespaces.roots).map(Vec::as_slice).chain(literal)
+        self.prefixes.iter().cloned().chain(self.kubernetes.prefixes()).chain(literal.map(<[u8]>::to_vec)).collect()
     }
 }
 

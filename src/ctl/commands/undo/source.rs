@@ -7,9 +7,10 @@ use lockstep_host::text::time;
 
 use super::archived::Archived;
 use super::commands::{absolute, word};
+use super::kubernetes::deletion::{DeletionSearch, LaterWrites};
 use super::selection::Selection;
 use super::states::{self, State};
-use super::{clocks, reader};
+use super::{clocks, reader, shown};
 use crate::client::Client;
 use crate::commands::snapshot::failed;
 use crate::flags::{Flag, Flags, Kind, flag};
@@ -39,6 +40,10 @@ pub(super) struct Old {
     pub flags: String,
     /// Whether the user has asked for a state of this very cluster, and not for that of an archive or a snapshot.
     pub must_be_own: bool,
+    /// The timeline of an archive that the state is from.
+    timeline: Option<u64>,
+    /// Whether no moment was named, and this is the one before a deletion.
+    pub is_before_deletion: bool,
 }
 
 impl Old {
@@ -86,7 +91,7 @@ impl<'a> Sources<'a> {
             (Target::Time { .. }, _) if is_snapshot => {
                 refuse("a snapshot has no times: give --to-revision, or neither flag")
             }
-            (Target::Newest, _) => refuse("undo needs --to-revision or --to-time"),
+            (Target::Newest, _) => Ok(Old { is_before_deletion: true, ..self.before_deletion(archive, stages)? }),
             (_, Some(archive)) if self.is_from_archive() => self.in_archive(archive, target, stages),
             (Target::Time { .. }, Some(archive)) => self.in_archive(archive, target, stages),
             (Target::Index(_), _) => refuse("--to-index needs an archive in --source"),
@@ -97,6 +102,53 @@ impl<'a> Sources<'a> {
                 };
                 self.own(None, self.revision_at(unix_ms).map_err(advised)?, stages)
             }
+        }
+    }
+
+    /// The writes between the old state and the plan.
+    pub(super) fn later<'b>(&'b self, archive: Option<&'b Archived>, old: &Old, until: i64) -> LaterWrites<'b> {
+        LaterWrites { client: self.client, archive: archive.zip(old.timeline), since: Some(old.revision), until }
+    }
+
+    /// The state before the last deletion of the one object, namespace or definition that is named.
+    fn before_deletion(&self, archive: Option<&Archived>, stages: &mut Stages) -> Result<Old, Failure> {
+        const NEEDS_MOMENT: &str = "undo needs --to-revision or --to-time";
+        let scope = &self.selection.kubernetes;
+        let mut named = scope.containers();
+        named.extend(self.selection.key.clone().filter(|key| scope.locate(key).is_some()));
+        let key = match &named[..] {
+            [key] => key,
+            [] => return Err(Failure::new(code::BAD_ARGS, NEEDS_MOMENT)),
+            _ => return Err(Failure::new(code::BAD_ARGS, format!("{NEEDS_MOMENT}, or one deletion at a time"))),
+        };
+        let own = archive.and_then(|archive| archive.of_cluster(self.cluster_id).next()).map(|it| it.timeline.number);
+        let timeline = archive.and_then(|archive| archive.named).or(own);
+        let asks_cluster = !self.is_from_archive() || (own.is_some() && timeline == own);
+        let in_cluster = if asks_cluster { DeletionSearch::in_cluster(self.client, key)?.found } else { None };
+        let (newest, found) = match archive.filter(|_| in_cluster.is_none()) {
+            Some(archive) => {
+                let newest = archive.plan(timeline, Target::Newest)?;
+                let found = DeletionSearch::in_archive(archive, &newest, key, stages)?.found;
+                (Some((archive, newest.timeline.number)), found)
+            }
+            None => (None, in_cluster),
+        };
+        let Some((revision, value)) = found else {
+            let (place, advice) = match archive {
+                Some(_) => ("the archive has", "--timeline, or a snapshot with --source"),
+                None => ("the history since the last compaction has", "the archive, or a snapshot, with --source"),
+            };
+            return Err(failed(format!("{place} no deletion of {}. Check the name; or give {advice}", shown(key))));
+        };
+        // Its deletion may have begun, and taken much along, long before its key went.
+        let hides_start = value.is_opaque() && scope.locate(key).is_some_and(|key| key.is_container());
+        if hides_start || value.is_foreign() {
+            let text = format!("{} is {}, so {NEEDS_MOMENT}; `history` shows its writes", shown(key), value.summary());
+            return Err(Failure::new(code::BAD_ARGS, text));
+        }
+        match newest {
+            Some((archive, it)) => self.rebuilt(archive, &archive.plan(Some(it), Target::Revision(revision))?, stages),
+            None => self.own(archive, revision, stages),
         }
     }
 
@@ -137,7 +189,8 @@ impl<'a> Sources<'a> {
             }
         };
         let flags = format!("{}--to-revision {revision}", self.fallback(archive));
-        Ok(Old { revision, store, flags, must_be_own: true })
+        let timeline = archive.and_then(|archive| self.timeline_of(archive, revision)).map(|one| one.timeline.number);
+        Ok(Old { revision, store, flags, must_be_own: true, timeline, is_before_deletion: false })
     }
 
     /// The flags with which a command finds this cluster's revisions after a compaction, and a blank. May be empty.
@@ -205,7 +258,14 @@ impl<'a> Sources<'a> {
             )));
         }
         let flags = format!("--source {} --timeline {timeline} --to-index {index}", archive.words);
-        Ok(Old { revision, store: Some(store), flags, must_be_own })
+        Ok(Old {
+            revision,
+            store: Some(store),
+            flags,
+            must_be_own,
+            timeline: Some(timeline),
+            is_before_deletion: false,
+        })
     }
 
     fn in_snapshot(
@@ -226,6 +286,6 @@ impl<'a> Sources<'a> {
             self.check_foreign("by its members, the snapshot is of another cluster", false)?;
         }
         let flags = format!("--source {} {}--to-revision {revision}", word(&absolute(from)), self.fallback(archive));
-        Ok(Old { revision, store: Some(store), flags, must_be_own: false })
+        Ok(Old { revision, store: Some(store), flags, must_be_own: false, timeline: None, is_before_deletion: false })
     }
 }

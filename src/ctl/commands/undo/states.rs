@@ -1,7 +1,7 @@
 //! Reads the selected keys as they were at one moment, and compares two moments.
 //!
 //! Keys are listed without values. Values are read only for selected keys that may differ. Changes are passed on as
-//! they are found, with only those values that `undo` must write.
+//! they are found.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,9 +20,10 @@ use crate::Failure;
 use crate::client::Client;
 use crate::commands::difference::{COMPACTED, FUTURE, Keys, TOO_LARGE, says};
 use crate::commands::snapshot::failed;
+use crate::commands::widen;
 use crate::progress::Stages;
 
-const PAGE_KEYS: i64 = 500;
+const PAGE_KEYS: i64 = 2_000;
 /// Values are read in batches, which grow up to these limits.
 const BATCH_KEYS: usize = 64;
 const BATCH_BYTES: usize = 8 << 20;
@@ -30,26 +31,35 @@ const BATCH_BYTES: usize = 8 << 20;
 const CANDIDATES: usize = 8_192;
 
 /// Where keys come from, and at which revision.
-pub(super) enum State<'a> {
+pub(crate) enum State<'a> {
     Cluster(&'a Client, i64),
     Store(Arc<View>, i64),
 }
 
 /// A key whose value or lease differs between two moments.
-pub(super) struct Change {
+#[derive(prost::Message)]
+pub(crate) struct Change {
+    #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
+    #[prost(message, optional, tag = "2")]
     pub old: Option<KeyValue>,
     /// The revision of its value at the later moment; 0 if it does not exist then.
+    #[prost(int64, tag = "3")]
     pub mod_revision: i64,
-    /// Its lease at the later moment, if values are [kept](Values::Kept).
+    /// Its lease at the later moment.
+    #[prost(int64, tag = "4")]
     pub lease: i64,
+    /// Its value at the later moment.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub value: Bytes,
 }
 
-/// Whether changes have their old values.
+/// Which changes have values and leases.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Values {
-    Kept,
-    Dropped,
+    All,
+    /// Those of keys that exist at both moments, which must be read anyway.
+    Compared,
 }
 
 #[derive(Default)]
@@ -81,6 +91,42 @@ impl State<'_> {
         }
     }
 
+    pub(super) fn value(&self, key: &Bytes) -> Result<Option<Bytes>, Failure> {
+        Ok(self.range(key.clone(), Bytes::new(), false)?.pop().map(|kv| kv.value))
+    }
+
+    /// Passes on those of these keys that exist, until `take` returns `false`. Returns whether it has never done that.
+    pub(super) fn for_each_of(
+        &self,
+        mut keys: &[Bytes],
+        take: &mut dyn FnMut(KeyValue) -> Result<bool, Failure>,
+    ) -> Result<bool, Failure> {
+        let mut batch_keys = 1;
+        while let Some(batch) = keys.split_off(..batch_keys.min(keys.len())).filter(|batch| !batch.is_empty()) {
+            let found = self.get(batch)?;
+            batch_keys = next_batch_keys(batch_keys, found.iter());
+            for kv in found.into_iter().flatten() {
+                if !take(kv)? {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Passes on the keys with a prefix, until `take` returns `false`.
+    pub(super) fn for_each_value(&self, prefix: &[u8], take: &mut dyn FnMut(KeyValue) -> bool) -> Result<(), Failure> {
+        let (mut from, end) = widen(prefix, None, true, false);
+        loop {
+            let keys = Vec::from_iter(self.range(from, end.clone(), true)?.into_iter().map(|kv| kv.key));
+            match keys.get(PAGE_KEYS as usize - 1) {
+                _ if !self.for_each_of(&keys, &mut |kv| Ok(take(kv)))? => return Ok(()),
+                Some(last) => from = [last, &b"\0"[..]].concat().into(),
+                None => return Ok(()),
+            }
+        }
+    }
+
     fn range(&self, key: Bytes, range_end: Bytes, keys_only: bool) -> Result<Vec<KeyValue>, Failure> {
         let revision = self.revision();
         match self {
@@ -96,7 +142,7 @@ impl State<'_> {
         }
     }
 
-    fn keys(&self, (key, end): (Bytes, Bytes)) -> Keys<'_> {
+    pub(super) fn keys(&self, (key, end): (Bytes, Bytes)) -> Keys<'_> {
         Keys::new(key, 0, move |key| {
             let page = self.range(key, end.clone(), true)?;
             let is_full = page.len() == PAGE_KEYS as usize;
@@ -134,17 +180,17 @@ pub(super) fn compare(
                 continue;
             }
             found.selected += 1;
-            found.namespaces.extend(selection.namespaces.of_key(&key).map(<[u8]>::to_vec));
+            found.namespaces.extend(selection.kubernetes.namespace_of(&key).map(<[u8]>::to_vec));
             if !is_one_history || before != after {
                 let (key, old) = (Bytes::copy_from_slice(&key), old.map(|_| KeyValue::default()));
-                candidates.push(Change { key, old, mod_revision: after.1, lease: 0 });
+                candidates.push(Change { key, old, mod_revision: after.1, ..Change::default() });
             }
             if candidates.len() == CANDIDATES {
-                take(compare_values(std::mem::take(&mut candidates), both, values, &mut found)?)?;
+                compare_values(std::mem::take(&mut candidates), both, values, &mut found, take)?;
             }
         }
     }
-    take(compare_values(candidates, both, values, &mut found)?)?;
+    compare_values(candidates, both, values, &mut found, take)?;
     Ok(found)
 }
 
@@ -154,20 +200,22 @@ fn compare_values(
     (old, new): (&State<'_>, &State<'_>),
     values: Values,
     found: &mut Comparison,
-) -> Result<Vec<Change>, Failure> {
+    take: &mut dyn FnMut(Vec<Change>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut bytes = 0;
     let (mut candidates, mut changes, mut batch_keys) = (candidates.into_iter(), Vec::new(), 4);
     let is_in_both = |change: &Change| change.old.is_some() && change.mod_revision != 0;
-    let needs_old = |change: &Change| is_in_both(change) || (change.old.is_some() && values == Values::Kept);
+    let needs_old = |change: &Change| is_in_both(change) || (change.old.is_some() && values == Values::All);
     // A list of keys has no leases.
-    let needs_new = |change: &Change| is_in_both(change) || (change.mod_revision != 0 && values == Values::Kept);
+    let needs_new = |change: &Change| is_in_both(change) || (change.mod_revision != 0 && values == Values::All);
     while candidates.len() > 0 {
         let batch: Vec<Change> = candidates.by_ref().take(batch_keys).collect();
         let keys = |picks: &dyn Fn(&Change) -> bool| -> Vec<Bytes> {
             batch.iter().filter(|change| picks(change)).map(|change| change.key.clone()).collect()
         };
         let (olds, news) = (old.get(&keys(&needs_old))?, new.get(&keys(&needs_new))?);
-        let largest = olds.iter().chain(&news).flatten().map(|kv| kv.value.len()).max().unwrap_or(0);
-        batch_keys = (BATCH_BYTES / largest.max(1)).clamp(1, BATCH_KEYS.min(2 * batch_keys));
+        batch_keys = next_batch_keys(batch_keys, olds.iter().chain(&news));
+        bytes += olds.iter().chain(&news).flatten().map(|kv| kv.value.len()).sum::<usize>();
         let (mut olds, mut news) = (olds.into_iter(), news.into_iter());
         for mut change in batch {
             let now = if needs_new(&change) { news.next().flatten() } else { None };
@@ -178,14 +226,21 @@ fn compare_values(
                     continue;
                 }
                 found.has_diverged |= then.mod_revision == change.mod_revision;
-                // A slice would keep its whole batch in memory.
-                let value = if values == Values::Kept { Bytes::copy_from_slice(&then.value) } else { Bytes::new() };
-                change.old = Some(KeyValue { key: change.key.clone(), value, ..then });
+                change.old = Some(KeyValue { key: change.key.clone(), ..then });
             }
-            changes.push(change);
+            changes.push(Change { value: now.map(|now| now.value).unwrap_or_default(), ..change });
+        }
+        if bytes >= BATCH_BYTES {
+            take(std::mem::take(&mut changes))?;
+            bytes = 0;
         }
     }
-    Ok(changes)
+    take(changes)
+}
+
+fn next_batch_keys<'a>(batch_keys: usize, read: impl Iterator<Item = &'a Option<KeyValue>>) -> usize {
+    let largest = read.flatten().map(|kv| kv.value.len()).max().unwrap_or(0);
+    (BATCH_BYTES / largest.max(1)).clamp(1, BATCH_KEYS.min(2 * batch_keys))
 }
 
 pub(super) fn is_same(one: Option<&KeyValue>, other: Option<&KeyValue>) -> bool {
@@ -199,7 +254,11 @@ pub(super) fn revision(client: &Client, selection: &Selection) -> Result<i64, Fa
 
 /// Fails if the revision is in the future.
 pub(super) fn is_compacted(client: &Client, selection: &Selection, revision: i64) -> Result<bool, Failure> {
-    match revision_of(client, selection.ranges().swap_remove(0).0, revision) {
+    is_compacted_at(client, &selection.ranges().swap_remove(0).0, revision)
+}
+
+pub(super) fn is_compacted_at(client: &Client, key: &[u8], revision: i64) -> Result<bool, Failure> {
+    match revision_of(client, Bytes::copy_from_slice(key), revision) {
         Err(failure) if says(&failure, COMPACTED) => Ok(true),
         read => read.map(|_| false),
     }

@@ -11,73 +11,57 @@ use lockstep_proto::etcdserverpb::response_op::Response;
 use lockstep_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use lockstep_proto::mvccpb::KeyValue;
 
+use super::plan::{CHANGED, LEASE_ENDED, Plan};
 use super::requests::patiently;
 use super::states::{Change, State, is_same};
 use crate::Failure;
 use crate::client::Client;
-use crate::commands::difference::{TOO_LARGE, WRITE_BYTES, operation, put_of, says};
+use crate::commands::difference::{TOO_LARGE, operation, put_of, says};
 use crate::commands::snapshot::failed;
 use crate::progress::Stages;
 
-pub(super) const CHANGED: &str = "changed after the plan was made";
-pub(super) const LEASE_ENDED: &str = "its lease has ended";
-
-/// Half of etcd's default limit.
-const BATCH_KEYS: usize = 64;
 const OVER_QUOTA: &str = "space exceeded: tenant";
 const NO_LEASE: &str = "lease not found";
 const OVERWRITTEN: &str = "another client's write was overwritten";
 /// Failures that concern some keys only. Others end the undo, which can be resumed.
 const OF_A_KEY: &[&str] = &[OVER_QUOTA, NO_LEASE, OVERWRITTEN, "permission denied"];
 
-/// Returns the keys that were left alone, and why.
-pub(super) fn carry_out(
-    client: &Client,
-    changes: &[Change],
-    stages: &mut Stages,
-) -> Result<Vec<(Bytes, String)>, Failure> {
-    let (mut open, mut left) = (Vec::from_iter(changes), Vec::new());
-    // Keys return in the order in which they were created. Kubernetes would collect an object whose owner is missing.
-    open.sort_by_key(|change| change.old.as_ref().map_or(i64::MAX, |old| old.create_revision));
+/// Records the changes that fail.
+pub(super) fn carry_out(client: &Client, plan: &mut Plan<'_>, stages: &mut Stages) -> Result<(), Failure> {
+    let (mut open, mut left) = (plan.written(), Vec::new());
     loop {
         let mut rest = &open[..];
         while !rest.is_empty() {
-            let mut bytes = 0;
-            let fits = |change: &&&Change| {
-                bytes += 2 * change.key.len() + change.old.as_ref().map_or(0, |old| old.value.len());
-                bytes <= WRITE_BYTES
-            };
-            let batch;
-            (batch, rest) = rest.split_at(rest.iter().take(BATCH_KEYS).take_while(fits).count().max(1));
-            send(client, batch, &mut left)?;
+            send(client, &plan.next_batch(&mut rest)?, &mut left)?;
             stages.share("writing", (open.len() - rest.len()) as u64, open.len() as u64);
         }
         // Later keys may have freed a tenant's quota for earlier ones.
         if left.iter().filter(|(_, why)| why.contains(OVER_QUOTA)).count() == open.len() {
-            return Ok(left.into_iter().map(|(change, why)| (change.key.clone(), why)).collect());
+            left.into_iter().for_each(|(position, why)| plan.fail(position, why));
+            return Ok(());
         }
-        open = left.extract_if(.., |(_, why)| why.contains(OVER_QUOTA)).map(|(change, _)| change).collect();
+        open = left.extract_if(.., |(_, why)| why.contains(OVER_QUOTA)).map(|(position, _)| position).collect();
     }
 }
 
-fn send<'a>(client: &Client, batch: &[&'a Change], left: &mut Vec<(&'a Change, String)>) -> Result<(), Failure> {
+fn send(client: &Client, batch: &[(usize, Change)], left: &mut Vec<(usize, String)>) -> Result<(), Failure> {
     let written = match batch {
-        [change] => write_alone(client, change).map(|is_written| vec![is_written]),
+        [(_, change)] => write_alone(client, change).map(|is_written| vec![is_written]),
         _ => write_together(client, batch),
     };
     match written {
         Ok(written) => {
-            let missed = batch.iter().zip(written).filter_map(|(change, is_written)| (!is_written).then_some(*change));
-            let missed: Vec<&Change> = missed.collect();
-            let keys: Vec<Bytes> = missed.iter().map(|change| change.key.clone()).collect();
-            for (change, now) in missed.into_iter().zip(State::Cluster(client, 0).get(&keys)?) {
+            let missed =
+                Vec::from_iter(batch.iter().zip(written).filter_map(|(it, is_written)| (!is_written).then_some(it)));
+            let keys: Vec<Bytes> = missed.iter().map(|(_, change)| change.key.clone()).collect();
+            for ((position, change), now) in missed.into_iter().zip(State::Cluster(client, 0).get(&keys)?) {
                 if !is_same(now.as_ref(), change.old.as_ref()) {
-                    left.push((change, CHANGED.to_owned()));
+                    left.push((*position, CHANGED.to_owned()));
                 }
             }
         }
         Err(failure) if !says(&failure, TOO_LARGE) && !says(&failure, OF_A_KEY) => return Err(failure),
-        Err(failure) if batch.len() == 1 => left.push((batch[0], reason(failure))),
+        Err(failure) if batch.len() == 1 => left.push((batch[0].0, reason(failure))),
         Err(_) => batch.chunks(batch.len().div_ceil(2)).try_for_each(|half| send(client, half, left))?,
     }
     Ok(())
@@ -93,8 +77,10 @@ fn reason(failure: Failure) -> String {
 }
 
 /// For each key, whether it still had the revision of the plan.
-fn write_together(client: &Client, batch: &[&Change]) -> Result<Vec<bool>, Failure> {
-    let nested = |change: &&Change| RequestOp { request: Some(Request::RequestTxn(guarded(change, write_of(change)))) };
+fn write_together(client: &Client, batch: &[(usize, Change)]) -> Result<Vec<bool>, Failure> {
+    let nested = |(_, change): &(usize, Change)| RequestOp {
+        request: Some(Request::RequestTxn(guarded(change, write_of(change)))),
+    };
     let answer =
         patiently(|| client.txn(TxnRequest { success: batch.iter().map(nested).collect(), ..Default::default() }))?;
     Ok(answer
@@ -104,7 +90,8 @@ fn write_together(client: &Client, batch: &[&Change]) -> Result<Vec<bool>, Failu
         .collect())
 }
 
-fn write_alone(client: &Client, change: &Change) -> Result<bool, Failure> {
+/// Whether the key still had the revision of the plan.
+pub(super) fn write_alone(client: &Client, change: &Change) -> Result<bool, Failure> {
     let write = |client: &Client| match client.txn(guarded(change, write_of(change))) {
         Err(failure) if says(&failure, TOO_LARGE) => write_unguarded(client, change),
         answer => Ok(answer?.succeeded),
@@ -143,7 +130,7 @@ fn write_unguarded(client: &Client, change: &Change) -> Result<bool, Failure> {
         return Ok(true);
     }
     let (mod_revision, lease) = change.old.as_ref().map_or((0, 0), |old| (revision, old.lease));
-    let back = Change { key: key.clone(), old: replaced, mod_revision, lease };
+    let back = Change { key: key.clone(), old: replaced, mod_revision, lease, ..Change::default() };
     match patiently(|| client.txn(guarded(&back, write_of(&back)))) {
         Ok(answer) if answer.succeeded => Ok(false),
         _ => Err(failed(format!("{OVERWRITTEN}; revision {} has it", revision - 1))),
@@ -155,7 +142,7 @@ fn put(client: &Client, old: &KeyValue) -> Result<i64, Failure> {
     let send = |lease| Ok(client.put(PutRequest { lease, ..put_of(old) })?.header.unwrap_or_default().revision);
     match send(old.lease) {
         Err(failure) if says(&failure, TOO_LARGE) && old.lease != 0 => {
-            let written = Change { key: old.key.clone(), old: None, mod_revision: send(0)?, lease: 0 };
+            let written = Change { key: old.key.clone(), mod_revision: send(0)?, ..Change::default() };
             let attach = Request::RequestPut(PutRequest { value: Bytes::new(), ignore_value: true, ..put_of(old) });
             let attached = patiently(|| client.txn(guarded(&written, attach.clone())));
             if attached.as_ref().is_err_and(|failure| says(failure, &[NO_LEASE])) {

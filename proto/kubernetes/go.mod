@@ -1,0 +1,3 @@
+module kubernetes-schema
+
+go 1.27.0

@@ -1,0 +1,158 @@
+//! What the history says about a deletion: when it began, when it ended, and which encrypted values it took along.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use lockstep_core::member::archive::catalog::{Plan, Target};
+use lockstep_core::mvcc::View;
+use lockstep_proto::etcdserverpb::WatchCreateRequest;
+use lockstep_proto::etcdserverpb::watch_create_request::FilterType;
+
+use super::super::archived::Archived;
+use super::super::past::{self, End, Written};
+use super::super::states::{self, State};
+use super::controllers::lease_key;
+use crate::Failure;
+use crate::client::Client;
+use crate::commands::widen;
+use crate::kubernetes::value::StoredValue;
+use crate::offline::replay;
+use crate::progress::Stages;
+
+/// The garbage collector has finished when it has deleted nothing for so many renewals of its Lease: 30 s.
+const QUIET_RENEWALS: u32 = 15;
+
+/// Follows the writes of one key, to find where its last deletion began.
+#[derive(Default)]
+pub(crate) struct DeletionSearch {
+    /// The last value, unless it was Terminating or has been deleted since.
+    intact: Option<StoredValue>,
+    /// The revision before the last deletion began, and the value then.
+    pub found: Option<(i64, StoredValue)>,
+}
+
+/// The writes of a cluster after some revision.
+pub(crate) struct LaterWrites<'a> {
+    pub client: &'a Client,
+    /// The archive and timeline that have the compacted ones.
+    pub archive: Option<(&'a Archived, u64)>,
+    /// `None` if the old state is of another history.
+    pub since: Option<i64>,
+    pub until: i64,
+}
+
+impl DeletionSearch {
+    pub(crate) fn in_cluster(client: &Client, key: &Bytes) -> Result<DeletionSearch, Failure> {
+        let (until, mut since) = (states::revision_of(client, key.clone(), 0)?, 0);
+        loop {
+            let mut search = DeletionSearch::default();
+            let oldest = if since == 0 { None } else { State::Cluster(client, since).value(key)? };
+            search.intact = oldest.map(|value| StoredValue::of(&value, true)).filter(|it| !it.is_terminating());
+            let request = WatchCreateRequest { key: key.to_vec(), start_revision: since + 1, ..Default::default() };
+            match past::events(client, request, until, &mut |written| search.follow(&written))? {
+                End::Reached(_) => return Ok(search),
+                End::Compacted(revision) => since = revision,
+            }
+        }
+    }
+
+    /// Begins at the newest snapshot, and goes back twice as far each time.
+    pub(crate) fn in_archive(
+        archive: &Archived,
+        newest: &Plan,
+        key: &Bytes,
+        stages: &mut Stages,
+    ) -> Result<DeletionSearch, Failure> {
+        let mut count = 1;
+        loop {
+            let mut search = DeletionSearch::default();
+            let since = newest.snapshots[newest.snapshots.len().saturating_sub(count)].moment.revision;
+            let oldest = |view: &View| Ok(past::oldest(view, key).map_err(replay::Error::from)?);
+            archive.walk(newest, since, &oldest, stages, &mut |written| {
+                _ = written.kv.key == key && search.follow(&written)
+            })?;
+            if search.found.is_some() || count >= newest.snapshots.len() {
+                return Ok(search);
+            }
+            count *= 2;
+        }
+    }
+
+    /// Returns true, to go on.
+    fn follow(&mut self, written: &Written) -> bool {
+        let value = (!written.is_deletion).then(|| StoredValue::of(&written.kv.value, true));
+        let before = std::mem::replace(&mut self.intact, value.filter(|value| !value.is_terminating()));
+        if let (Some(before), None) = (before, &self.intact) {
+            self.found = Some((written.kv.mod_revision - 1, before));
+        }
+        true
+    }
+}
+
+impl LaterWrites<'_> {
+    /// A revision by which all keys for which `returns` is true had been deleted for the last time. If the deletions are
+    /// compacted, that is the compaction's.
+    pub(super) fn deleted_by(&self, registry: &[u8], returns: &dyn Fn(&[u8]) -> bool) -> Result<i64, Failure> {
+        let mut since = self.since.unwrap_or(1);
+        loop {
+            let mut last = since;
+            let request = WatchCreateRequest { filters: vec![FilterType::Noput as i32], ..watch_of(registry, since) };
+            let end = past::events(self.client, request, self.until, &mut |written| {
+                last = if returns(&written.kv.key) { written.kv.mod_revision } else { last };
+                true
+            })?;
+            match end {
+                // A watch can begin at the revision of a compaction, but a read cannot precede it.
+                End::Reached(_) if states::is_compacted_at(self.client, registry, last)? => return Ok(last + 1),
+                End::Reached(_) => return Ok(last),
+                End::Compacted(revision) => since = revision,
+            }
+        }
+    }
+
+    /// An encrypted value does not tell its owner. This takes those out of `candidates` that were deleted while the
+    /// garbage collector was at work on the keys for which `returns` is true. Without the history, it takes none.
+    pub(super) fn take_collected(
+        &self,
+        registry: &[u8],
+        returns: &dyn Fn(&[u8]) -> bool,
+        candidates: &mut HashMap<Bytes, usize>,
+        stages: &mut Stages,
+    ) -> Result<Vec<usize>, Failure> {
+        let Some(since) = self.since.filter(|_| !candidates.is_empty()) else { return Ok(Vec::new()) };
+        let (lease, mut quiet_renewals, mut collected) = (lease_key(registry), QUIET_RENEWALS, Vec::new());
+        let mut follow = |Written { kv, is_deletion, .. }: Written| {
+            if kv.mod_revision <= since {
+                return true;
+            }
+            if kv.key == lease {
+                quiet_renewals += 1;
+            } else if returns(&kv.key) && (is_deletion || StoredValue::of(&kv.value, true).is_terminating()) {
+                quiet_renewals = 0;
+            } else if is_deletion
+                && quiet_renewals < QUIET_RENEWALS
+                && let Some(position) = candidates.remove(&kv.key)
+            {
+                collected.push(position);
+                quiet_renewals = 0;
+            }
+            !candidates.is_empty()
+        };
+        let end = past::events(self.client, watch_of(registry, since), self.until, &mut follow)?;
+        if let (End::Compacted(_), Some((archive, timeline))) = (end, self.archive) {
+            let newest = archive.plan(Some(timeline), Target::Newest)?;
+            archive.walk(&newest, since, &|_| Ok(None), stages, &mut |written| _ = follow(written))?;
+        }
+        Ok(collected)
+    }
+}
+
+fn watch_of(registry: &[u8], since: i64) -> WatchCreateRequest {
+    let (key, range_end) = widen(registry, None, true, false);
+    WatchCreateRequest {
+        key: key.to_vec(),
+        range_end: range_end.to_vec(),
+        start_revision: since + 1,
+        ..Default::default()
+    }
+}

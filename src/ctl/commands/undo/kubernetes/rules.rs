@@ -1,0 +1,334 @@
+//! The table that judges each change of a plan, from the metadata of the old and the present object.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use lockstep_host::golang::printable;
+
+use super::super::selection::Selection;
+use super::super::shown;
+use super::super::states::{Change, State};
+use super::scope::RegistryKey;
+use super::services::{self, Allocations};
+use crate::commands::snapshot::failed;
+use crate::flags::{Flag, Flags, Kind, flag};
+use crate::kubernetes::value::{KubernetesObject, StoredValue};
+use crate::{Failure, code, say_error};
+
+pub(crate) const SKIP: Flag = flag(
+    "skip-check",
+    Kind::List,
+    "",
+    "checks of Kubernetes' objects to skip: deletion, finalizers, encryption, addresses, volumes, owners, controllers",
+);
+pub(crate) const SKIP_DELETION: Flag =
+    flag("skip-deletion-check", Kind::Bool, "false", "the same as --skip-check=deletion");
+
+pub(super) const DELETION: &str = "deletion";
+pub(super) const ADDRESSES: &str = "addresses";
+/// These two concern the plan as a whole.
+pub(super) const OWNERS: &str = "owners";
+pub(super) const CONTROLLERS: &str = "controllers";
+
+type Rule = fn(&mut Judge<'_>, &Subject<'_>) -> Result<Option<Verdict>, Failure>;
+
+/// Each rule has the name under which it can be skipped. The first verdict counts.
+const RULES: [(&str, Rule); 6] = [
+    (DELETION, container_is_gone),
+    (DELETION, is_terminating),
+    ("finalizers", has_finalizers),
+    ("encryption", key_is_retired),
+    (ADDRESSES, address_is_taken),
+    ("volumes", volume_is_gone),
+];
+
+/// These only wait until the object is unused, and tear nothing down.
+const PROTECTIONS: [&str; 2] = ["kubernetes.io/pvc-protection", "kubernetes.io/pv-protection"];
+const WAS_TERMINATING: &str = "was Terminating already then. Choose an earlier moment, or name none";
+const WAIT: &str = "is Terminating: Kubernetes would delete what returns. Wait until it is gone";
+
+/// The checks that the flags switch off.
+pub(crate) struct SkippedChecks(Vec<String>);
+
+/// Why a change cannot be made as the user expects.
+pub(super) enum Verdict {
+    Leave(String),
+    /// The object returns, but will not work.
+    Faulty(String),
+}
+
+/// One change of a key in a registry.
+pub(super) struct Subject<'a> {
+    pub key: RegistryKey<'a>,
+    pub old: Option<StoredValue>,
+    pub now: Option<StoredValue>,
+}
+
+/// Applies the rules, and keeps what they have read.
+pub(super) struct Judge<'a> {
+    pub selection: &'a Selection,
+    pub old: &'a State<'a>,
+    /// The state for which the plan is made.
+    pub now: &'a State<'a>,
+    pub skipped: &'a SkippedChecks,
+    /// Whether the plan changes and deletes nothing that exists.
+    pub only_missing: bool,
+    /// The containers of the changes, and whether each is gone and does not return.
+    containers: HashMap<Bytes, bool>,
+    /// By the prefix of a resource and an old value's provider: the verdict.
+    providers: HashMap<(Bytes, Option<String>), Option<String>>,
+    allocations: HashMap<Vec<u8>, Allocations>,
+}
+
+impl SkippedChecks {
+    pub(crate) fn of(flags: &Flags) -> Result<SkippedChecks, Failure> {
+        let mut names = flags.list(SKIP.name);
+        names.retain(|name| !name.is_empty());
+        let is_known =
+            |name: &&String| RULES.iter().map(|rule| rule.0).chain([OWNERS, CONTROLLERS]).any(|it| it == *name);
+        if let Some(name) = names.iter().find(|name| !is_known(name)) {
+            let text = format!("--{} {} is not among the {}", SKIP.name, shown(name.as_bytes()), SKIP.help);
+            return Err(Failure::new(code::BAD_ARGS, text));
+        }
+        names.extend(flags.bool(SKIP_DELETION.name).then(|| DELETION.to_owned()));
+        Ok(SkippedChecks(names))
+    }
+
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|skipped| skipped == name)
+    }
+
+    pub(crate) fn has_deletion(&self) -> bool {
+        self.has(DELETION)
+    }
+
+    /// The flag for a printed command, and a blank. May be empty.
+    pub(crate) fn flag(&self) -> String {
+        if self.0.is_empty() { String::new() } else { format!("--{}={} ", SKIP.name, self.0.join(",")) }
+    }
+}
+
+impl<'a> Subject<'a> {
+    pub(super) fn of(selection: &Selection, change: &'a Change) -> Option<Subject<'a>> {
+        let key = selection.kubernetes.locate(&change.key)?;
+        let old = change.old.as_ref().map(|old| StoredValue::of(&old.value, true));
+        Some(Subject { key, old, now: (change.mod_revision != 0).then(|| StoredValue::of(&change.value, true)) })
+    }
+
+    pub(super) fn old_object(&self) -> Option<&KubernetesObject> {
+        self.old.as_ref()?.object()
+    }
+
+    /// Whether the present object is another one of the same name.
+    pub(super) fn is_recreated(&self) -> bool {
+        let both = self.old_object().zip(self.now.as_ref().and_then(StoredValue::object));
+        both.is_some_and(|(old, now)| old.metadata.uid != now.metadata.uid)
+    }
+
+    /// Whether an object that has been deleted comes back.
+    pub(super) fn returns(&self) -> bool {
+        self.is_recreated() || (self.now.is_none() && self.old.as_ref().is_some_and(|old| !old.is_foreign()))
+    }
+
+    /// Whether a controller makes an equivalent object if this one is missing.
+    pub(super) fn is_replaceable(&self) -> bool {
+        let object = self.old.iter().chain(&self.now).find_map(StoredValue::object);
+        match (self.key.object.resource, self.key.object.name) {
+            (b"pods" | b"endpointslices", _) => object.is_some_and(|it| !it.metadata.owner_references.is_empty()),
+            (b"serviceaccounts", b"default") | (b"configmaps", b"kube-root-ca.crt") => true,
+            (b"events", _) => true,
+            // Those of a Service without a selector are written by hand, and name no pods.
+            (b"services/endpoints", _) => object.is_some_and(|it| {
+                let labels = &it.tree()["metadata"];
+                labels["labels"]["endpoints.kubernetes.io/managed-by"].is_string()
+                    || labels["annotations"]["endpoints.kubernetes.io/last-change-trigger-time"].is_string()
+            }),
+            _ => false,
+        }
+    }
+}
+
+impl<'a> Judge<'a> {
+    pub(super) fn new(
+        selection: &'a Selection,
+        (old, now): (&'a State<'a>, &'a State<'a>),
+        skipped: &'a SkippedChecks,
+        only_missing: bool,
+    ) -> Judge<'a> {
+        let (containers, providers, allocations) = Default::default();
+        Judge { selection, old, now, skipped, only_missing, containers, providers, allocations }
+    }
+
+    /// Fails if the whole undo must not run.
+    pub(super) fn verdict(&mut self, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+        for (name, rule) in RULES.into_iter().filter(|(name, _)| !self.skipped.has(name)) {
+            match rule(self, subject)? {
+                Some(Verdict::Leave(why)) => return Ok(Some(Verdict::Leave(overridable(&why, name)))),
+                None => {}
+                faulty => return Ok(faulty),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Refuses an undo after which a container that the flags name would be gone or empty.
+    pub(super) fn check_named(&self, now: &State<'_>, warns: bool) -> Result<(), Failure> {
+        for key in self.selection.kubernetes.containers().iter().filter(|_| !self.skipped.has(DELETION)) {
+            let (old, new) = (self.old.value(key)?, now.value(key)?);
+            let has_changed = old != new;
+            let [old, new] = [old, new].map(|value| value.map(|value| StoredValue::of(&value, true)));
+            let why = match (&old, &new) {
+                (Some(old), _) if old.is_terminating() => WAS_TERMINATING.to_owned(),
+                (_, Some(new)) if new.is_terminating() => WAIT.to_owned(),
+                (None, Some(_)) => {
+                    "did not exist then, so all of it would be deleted. Choose another moment".to_owned()
+                }
+                (_, Some(new)) if new.is_opaque() && has_changed => format!(
+                    "is {} and has changed, so it may be Terminating. Ask kubectl; then wait until it is gone",
+                    new.summary()
+                ),
+                (Some(old), _) if old.is_opaque() && warns => {
+                    let advice = "Make sure that it was not Terminating then";
+                    say_error(&format!("Warning: {} is {}. {advice}.", shown(key), old.summary()));
+                    continue;
+                }
+                _ => continue,
+            };
+            return Err(refusal(key, &why));
+        }
+        Ok(())
+    }
+
+    /// The namespaces and definitions that the changes are in.
+    pub(super) fn containers(&self) -> impl Iterator<Item = &Bytes> {
+        self.containers.keys()
+    }
+}
+
+pub(super) fn overridable(why: &str, check: &str) -> String {
+    format!("{why} (--{}={check} overrides this)", SKIP.name)
+}
+
+fn refusal(container: &[u8], why: &str) -> Failure {
+    failed(format!("{} {why}, or give --{}", shown(container), SKIP_DELETION.name))
+}
+
+/// Kubernetes empties a container that is Terminating, and never cleans up in one that is gone.
+fn container_is_gone(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+    for key in subject.key.containers() {
+        if !judge.containers.contains_key(&key) {
+            // The user may have no right to read this key.
+            let now = judge.now.value(&key).unwrap_or_default();
+            if now.as_ref().is_some_and(|now| StoredValue::of(now, true).is_terminating()) {
+                return Err(refusal(&key, WAIT));
+            }
+            let stays_away = now.is_none() && !judge.selection.has(&key);
+            let is_gone = stays_away && judge.old.value(&key).unwrap_or_default().is_some();
+            judge.containers.insert(key.clone(), is_gone);
+        }
+        if judge.containers[&key] && subject.returns() {
+            let flag = judge.selection.kubernetes.locate(&key).map(RegistryKey::flag).unwrap_or_default();
+            return Ok(Some(Verdict::Leave(format!("it belongs to {}, which is gone; undo {flag}", shown(&key)))));
+        }
+    }
+    Ok(None)
+}
+
+/// Controllers finish a deletion that they have seen, and begin again one that returns.
+fn is_terminating(_: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+    let RegistryKey { object, .. } = subject.key;
+    if subject.old.as_ref().is_some_and(StoredValue::is_terminating) {
+        if subject.key.is_container() {
+            return Err(refusal(&subject.key.beside(object.resource, object.name), WAS_TERMINATING));
+        }
+        return Ok(Some(Verdict::Leave(format!("it {WAS_TERMINATING}"))));
+    }
+    let Some(now) = subject.now.as_ref().filter(|now| now.is_terminating()).and_then(StoredValue::object) else {
+        return Ok(None);
+    };
+    let finalizers = &now.metadata.finalizers;
+    let only_waits = !finalizers.is_empty() && finalizers.iter().all(|name| PROTECTIONS.contains(&name.as_str()));
+    Ok((!only_waits).then(|| Verdict::Leave(format!("it {WAIT}"))))
+}
+
+/// A finalizer protects something outside the store, such as a volume.
+fn has_finalizers(_: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+    let is_removed = subject.old.is_none() || subject.is_recreated();
+    let now = subject.now.as_ref().and_then(StoredValue::object).filter(|_| is_removed);
+    Ok(now.filter(|now| !now.metadata.finalizers.is_empty()).map(|now| {
+        let names = printable(now.metadata.finalizers.join(", ").as_bytes());
+        Verdict::Leave(format!("the present object is newer, and has the finalizer {names}. Delete it with kubectl"))
+    }))
+}
+
+/// One value that an API server cannot decrypt keeps it from listing the resource, and from becoming ready. Only a
+/// present value shows that a key is still configured. That holds for `identity`, which stores plain values, too.
+fn key_is_retired(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+    let provider =
+        |value: &StoredValue| if let StoredValue::Encrypted(name) = value { Some(name.clone()) } else { None };
+    let Some(wanted) = subject.old.as_ref().filter(|old| !old.is_foreign()).map(provider) else { return Ok(None) };
+    if subject.now.as_ref().is_some_and(|now| provider(now) == wanted) {
+        return Ok(None);
+    }
+    let question = (subject.key.beside(subject.key.object.resource, b""), wanted);
+    if !judge.providers.contains_key(&question) {
+        let (prefix, wanted) = &question;
+        let (mut is_used, mut other) = (false, None);
+        judge.now.for_each_value(prefix, &mut |kv| {
+            let present = provider(&StoredValue::of(&kv.value, false));
+            is_used = present == *wanted;
+            other = other.take().or(present);
+            !is_used
+        })?;
+        let why = match (wanted, other) {
+            _ if is_used => None,
+            (None, None) => None,
+            (None, Some(other)) => Some(format!("it is not encrypted, but all present values are, with {other}")),
+            (Some(name), _) => {
+                Some(format!("it is encrypted with {name}, which no present value of its resource uses"))
+            }
+        };
+        let advice = "An API server that cannot read it fails. Check the EncryptionConfiguration of each one";
+        judge.providers.insert(question.clone(), why.map(|why| format!("{why}. {advice}")));
+    }
+    Ok(judge.providers[&question].clone().map(Verdict::Leave))
+}
+
+/// The API server may have given a deleted Service's port or address to another one.
+fn address_is_taken(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+    let Some(wanted) = subject.old_object().filter(|_| subject.key.object.resource == services::RESOURCE) else {
+        return Ok(None);
+    };
+    let registry = subject.key.registry;
+    if !judge.allocations.contains_key(registry) {
+        // A Service that the plan changes or deletes gives up what it has now.
+        let stays = |key: &[u8], service: &KubernetesObject| {
+            judge.only_missing || !judge.selection.has(key) || !service.metadata.finalizers.is_empty()
+        };
+        let allocations = Allocations::read(judge.now, registry, &stays)?;
+        judge.allocations.insert(registry.to_vec(), allocations);
+    }
+    Ok(judge.allocations[registry].conflict(subject.key.object, wanted).map(Verdict::Leave))
+}
+
+/// Such a claim returns all the same. Otherwise a StatefulSet would get a new one, and start with an empty disk.
+fn volume_is_gone(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+    let is_claim = subject.key.object.resource == b"persistentvolumeclaims" && subject.returns();
+    let Some(claim) = subject.old_object().filter(|_| is_claim) else { return Ok(None) };
+    let tree = claim.tree();
+    let Some(name) = tree["spec"]["volumeName"].as_str() else { return Ok(None) };
+    let key = subject.key.beside(b"persistentvolumes", name.as_bytes());
+    let now = judge.now.value(&key)?;
+    let is_planned = judge.selection.has(&key) && (now.is_none() || !judge.only_missing);
+    let volume = if is_planned { judge.old.value(&key)? } else { now }.map(|value| StoredValue::of(&value, true));
+    let holder = volume.as_ref().and_then(StoredValue::object).map(|it| it.tree()["spec"]["claimRef"]["uid"].take());
+    let why = match volume {
+        None => "is gone. If the disk still exists, undo that key, too",
+        Some(volume) if volume.is_terminating() => "is being deleted",
+        Some(_) if holder.is_some_and(|uid| uid.as_str().is_some_and(|uid| uid != claim.metadata.uid)) => {
+            "is bound to another claim"
+        }
+        Some(_) => return Ok(None),
+    };
+    Ok(Some(Verdict::Faulty(format!("the claim returns, but its volume {} {why}", shown(&key)))))
+}
