@@ -54,7 +54,7 @@ endef
 .DEFAULT_GOAL := help
 # The targets share files, and cargo uses all cores anyway.
 .NOTPARALLEL:
-.PHONY: help run debug-programs build quick lint test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-procedures conformance-kubernetes conformance-applications conformance-restore test-monitoring test-power fmt docs bench bench-breadth bench-control-plane bench-kubernetes bench-ageing bench-large bench-neighbours bench-replicas bench-sweep bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-check sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-crates test-helm check-macos proto fuzz fuzz-check audit clean
+.PHONY: help run debug-programs build quick lint test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-procedures conformance-kubernetes conformance-applications conformance-restore test-monitoring test-power fmt docs bench bench-breadth bench-control-plane bench-kubernetes bench-ageing bench-large bench-neighbours bench-replicas bench-sweep bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-check sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-crates test-helm check-macos proto kubernetes-schema fuzz fuzz-check audit clean
 
 help:
 	@awk -F ':.*## ' '/^##@ / { printf "%s%s:\n", gap, substr($$0, 5); gap = "\n" } \
@@ -339,6 +339,12 @@ debug-programs:
 
 proto: ## generate proto/src/generated from proto/protos
 	$(CARGO) run --release --manifest-path proto/gen/Cargo.toml --target-dir target/proto-gen
+
+# The releases of Kubernetes' Go modules whose kinds and fields `lockstepctl` knows, the newest first.
+KUBERNETES = 0.38.0 0.37.0 0.36.2 0.35.0 0.34.3 0.33.0 0.32.0 0.31.0 0.30.0 0.28.0 0.26.0 0.24.0 0.21.0
+kubernetes-schema: ## generate the table by which lockstepctl decodes Kubernetes' objects (needs Go)
+	GOTOOLCHAIN=auto go run -C proto/kubernetes . $(KUBERNETES:%=v%) >src/ctl/kubernetes/schema.new
+	mv src/ctl/kubernetes/schema.new src/ctl/kubernetes/schema.txt
 
 clean: ## remove the output of builds and benchmarks
 	$(CARGO) clean

@@ -1,3 +1,3 @@
 module kubernetes-schema
 
-go 1.27.0
+go 1.27.3

@@ -1,6 +1,7 @@
 //! `lockstepctl history`, `diff` and `undo`.
 
 mod backups;
+mod kubernetes;
 mod limits;
 mod namespace;
 mod sources;

@@ -23,6 +23,7 @@ pub mod leadership;
 pub mod load;
 pub mod metrics;
 pub mod model;
+pub mod objects;
 pub mod oracle;
 pub mod parallel;
 pub mod preload;
