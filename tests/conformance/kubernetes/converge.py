@@ -1,5 +1,9 @@
-"""Takes the store back to an earlier state, by a restore and by `--force-new-cluster`, as the manual says. Kubernetes
-is not restarted. Its controllers must forget the lost writes, and go on working."""
+"""Takes the store back to an earlier state, by a restore and by `--force-new-cluster`, as the manual says. The
+controllers must leave that state as it is, and go on working.
+
+kube-apiserver and kube-scheduler run on. The controller manager is stopped meanwhile: its garbage collector remembers
+deleted owners, and would delete their restored dependents.
+"""
 
 import shutil
 import signal
@@ -21,19 +25,21 @@ def controllers_converge(checks: Checks, new_cluster: Callable[..., Cluster], _o
 
 
 def converge_after(checks: Checks, cluster: Cluster, recovery: Callable[..., None], shops: list[Shop]) -> None:
-    def write() -> None:
+    def last_writes() -> None:
         changed.roll_out("lost", replicas=4)
         changed.add_database("lost")
         delete(cluster, {deleted: NAMESPACE, collected: OWNER})
         must_work([changed])
+        cluster.stop_controllers()
 
     changed, deleted, collected = shops
     before = Survey(shops)
-    recovery(cluster, write)
-    found = settled(lambda: faults(shops, before))
+    recovery(cluster, last_writes)
+    cluster.start_controllers()
+    found = settled(lambda: faults(shops, before), 60)
     checks(f"after a {recovery.__name__}, kube-apiserver has the earlier objects", not found, "\n".join(found))
     time.sleep(COLLECTOR_SECONDS)
-    found = settled(lambda: faults(shops, before))
+    found = settled(lambda: faults(shops, before), 60)
     checks("the controllers leave them as they are", not found, "\n".join(found))
 
     for shop in shops:
@@ -45,10 +51,10 @@ def converge_after(checks: Checks, cluster: Cluster, recovery: Callable[..., Non
            cluster.apiserver.process.poll() is None, cluster.apiserver.log_tail())
 
 
-def restore(cluster: Cluster, write: Callable[[], None]) -> None:
+def restore(cluster: Cluster, last_writes: Callable[[], None]) -> None:
     snapshot, restored = cluster.folder / "night.db", cluster.folder / "restored"
     cluster.save_snapshot(snapshot)
-    write()
+    last_writes()
     cluster.must_ctl("cluster", "restore", snapshot, f"--initial-cluster={peers(cluster, 3)}", f"--output={restored}")
     for member in cluster.members:
         member.pod.end()
@@ -60,12 +66,12 @@ def restore(cluster: Cluster, write: Callable[[], None]) -> None:
         member.pod.wait(member.is_ready)
 
 
-def force(cluster: Cluster, write: Callable[[], None]) -> None:
+def force(cluster: Cluster, last_writes: Callable[[], None]) -> None:
     """The only survivor was down during the writes."""
     survivor, *others = cluster.members
     survivor.pod.end()
     wait_for("the others have a leader", lambda: all(member.is_ready() for member in others))
-    write()
+    last_writes()
     for member in others:
         member.pod.end(signal.SIGKILL)
         shutil.rmtree(member.data)

@@ -38,10 +38,11 @@ def every_kind_is_as_served(checks: Checks, cluster: Cluster) -> set[tuple[str, 
     kind_of, served, compared = {}, collections.defaultdict(set), collections.defaultdict(set)
     found = collections.defaultdict(list)
     for version, resource in resources(cluster):
+        # These CRDs of `kinds.yaml` have no objects.
+        if resource["kind"] in ["Same", "Other"]:
+            continue
         stored_as = resource["storageVersionHash"]
-        # These CRDs are only there to be decoded.
-        if resource["kind"] not in ["Same", "Other"]:
-            kind_of[stored_as] = resource["kind"]
+        kind_of[stored_as] = resource["kind"]
         path = f"{collection(version, resource['name'])}?resourceVersion={revision}&resourceVersionMatch=Exact"
         for item in cluster.api.items(path):
             name, uid = item["metadata"]["name"], item["metadata"]["uid"]
