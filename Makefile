@@ -159,8 +159,8 @@ conformance-full: ## run all of etcd's own test suite, about 7 minutes (ARGS="--
 conformance-procedures: debug-programs ## run the recovery procedures of kubeadm, OpenShift and others (ARGS="--twice --pairs 40 --etcd")
 	python3 tests/conformance/procedures/run.py --programs $(BUILT)/debug $(ARGS)
 
-# Not a part of CI: the first run builds the programs of Kubernetes, which takes about ten minutes and needs Go.
-conformance-kubernetes: ## run a real control plane of Kubernetes on lockstepd, with certificates
+# Not a part of CI: it takes about an hour, and first installs and builds programs of Kubernetes with micromamba and Go.
+conformance-kubernetes: ## run a real control plane of Kubernetes on lockstepd, and Kubernetes' own tests (ARGS="--only undo")
 	$(CARGO) build --workspace --bin lockstepd --bin lockstepctl
 	python3 tests/conformance/kubernetes/run.py --server $(BUILT)/debug/lockstepd --client $(BUILT)/debug/lockstepctl $(ARGS)
 

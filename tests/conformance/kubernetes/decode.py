@@ -13,6 +13,10 @@ from shop import Shop
 
 Checks = Callable[..., None]
 ABSENT = "(absent)"
+# The one difference apart from resourceVersion. Go prints `null` for these times and lists if they are not set, where
+# `get --decode` omits them. Kubernetes reads both alike.
+NULL_IF_UNSET = {"eventTime", "firstTimestamp", "lastTimestamp", "lastHeartbeatTime", "lastProbeTime", "startedAt",
+                 "currentMetrics", "topologyKeys"}
 
 
 def objects_are_decoded(checks: Checks, new_cluster: Callable[..., Cluster], options) -> None:
@@ -59,7 +63,7 @@ def every_kind_is_as_served(checks: Checks, cluster: Cluster) -> set[tuple[str, 
     checks(f"each of the {len(kind_of)} kinds that kube-apiserver stores has an object", not lacking, lacking)
     lacking = sorted(kind for stored_as, kind in kind_of.items() if served[stored_as] != compared[stored_as])
     checks("each object is decoded, in a version that kube-apiserver serves", not lacking, lacking)
-    checks(f"all {sum(map(len, compared.values()))} equal its JSON, apart from resourceVersion",
+    checks(f"all {sum(map(len, compared.values()))} equal its JSON, apart from resourceVersion and nulls",
            not any(found.values()), summary(found))
     return {(item["apiVersion"], item["kind"]) for item in items}
 
@@ -69,12 +73,11 @@ def every_field_is_known(checks: Checks, cluster: Cluster, kinds: set[tuple[str,
     found = {}
     for file in sorted(fixtures.glob("*.json")):
         expected = json.loads(file.read_text())
-        if (expected["apiVersion"], expected["kind"]) in kinds:
+        if (expected.get("apiVersion"), expected.get("kind")) in kinds:
             key = f"/registry/fixtures/{file.stem}"
             subprocess.run([cluster.client, "put", key], input=file.with_suffix(".pb").read_bytes(), env=cluster.env,
                            check=True, capture_output=True)
             done = cluster.ctl("get", "--decode", key)
-            del expected["metadata"]["resourceVersion"]
             found[file.stem] = [report(done)] if done.returncode else [*differences(json.loads(done.stdout), expected)]
     checks(f"{len(found)} fixtures with every field set equal their JSON", found and not any(found.values()),
            summary(found))
@@ -127,7 +130,8 @@ def a_hidden_secret_cannot_be_applied(checks: Checks, cluster: Cluster, shop: Sh
 def differences(ours: object, theirs: object, path: str = "") -> Iterator[str]:
     if isinstance(ours, dict) and isinstance(theirs, dict):
         for name in ours | theirs:
-            yield from differences(ours.get(name, ABSENT), theirs.get(name, ABSENT), f"{path}.{name}")
+            unset = None if name in NULL_IF_UNSET else ABSENT
+            yield from differences(ours.get(name, unset), theirs.get(name, ABSENT), f"{path}.{name}")
     elif isinstance(ours, list) and isinstance(theirs, list) and len(ours) == len(theirs):
         for number, pair in enumerate(zip(ours, theirs, strict=True)):
             yield from differences(*pair, f"{path}[{number}]")

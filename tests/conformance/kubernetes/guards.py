@@ -132,7 +132,8 @@ def a_secret_under_a_retired_key_stays_away(checks: Checks, cluster: Cluster, sh
     cluster.write_keys(["key2"])
     cluster.restart_apiserver()
 
-    for source, flags in [("archive", [f"--archive-url={cluster.archive}"]), ("snapshot", [f"--source={snapshot}"])]:
+    sources = {"archive": [f"--archive-url={cluster.archive}"], "snapshot": [f"--source={snapshot}", "--only-missing"]}
+    for source, flags in sources.items():
         done = cluster.ctl("undo", key, "--yes", *flags)
         checks(f"a Secret under a retired key stays in the {source}",
                is_left_alone(done, key) and "key1" in done.stdout + done.stderr and not cluster.must_ctl("get", key),

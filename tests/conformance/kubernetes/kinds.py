@@ -10,9 +10,10 @@ from control_plane import run
 from shop import Shop
 from undo import must_work
 
-# With these flags, kube-apiserver serves every group and version, and stores Secrets in plain text.
-EVERYTHING = ["--runtime-config=api/all=true", "--feature-gates=AllAlpha=true,AllBeta=true",
-              "--encryption-provider-config="]
+# With these flags, kube-apiserver serves every group and version, and stores Secrets in plain text. CBOR for
+# custom resources is an alpha feature, whose values `get --decode` only names.
+EVERYTHING = ["--runtime-config=api/all=true", "--encryption-provider-config=",
+              "--feature-gates=AllAlpha=true,AllBeta=true,CBORServingAndStorage=false"]
 NAMESPACE = "rich"
 
 

@@ -6,7 +6,10 @@ kind: List
 items:
 - apiVersion: v1
   kind: Pod
-  metadata: {name: rich, annotations: {text: "quotes \" \\ <&> \t \u0001 é 🔑", empty: ""}, finalizers: [example.com/keep]}
+  metadata:
+    name: rich
+    annotations: {text: "quotes \" \\ <&> \t \u0001 é 🔑", empty: ""}
+    finalizers: [example.com/keep]
   spec:
     nodeName: absent
     automountServiceAccountToken: false
@@ -44,7 +47,12 @@ items:
       startupProbe: {grpc: {port: 9090}}
       lifecycle: {preStop: {sleep: {seconds: 0}}}
       securityContext: {privileged: false, capabilities: {drop: [ALL]}}
-- {apiVersion: v1, kind: ConfigMap, metadata: {name: rich}, immutable: false, data: {empty: ""}, binaryData: {a: AP8=, b: ""}}
+- apiVersion: v1
+  kind: ConfigMap
+  metadata: {name: rich}
+  immutable: false
+  data: {empty: ""}
+  binaryData: {a: AP8=, b: ""}
 - {apiVersion: v1, kind: Secret, metadata: {name: rich}, type: example.com/kind, data: {bytes: AP8=, empty: ""}}
 - apiVersion: v1
   kind: PodTemplate
@@ -65,7 +73,9 @@ items:
 - apiVersion: v1
   kind: ResourceQuota
   metadata: {name: rich}
-  spec: {hard: {pods: 1k}, scopeSelector: {matchExpressions: [{scopeName: PriorityClass, operator: In, values: [rich]}]}}
+  spec:
+    hard: {pods: 1k}
+    scopeSelector: {matchExpressions: [{scopeName: PriorityClass, operator: In, values: [rich]}]}
 - apiVersion: events.k8s.io/v1
   kind: Event
   metadata: {name: rich}
@@ -116,7 +126,8 @@ items:
   spec:
     tls: [{hosts: [example.com], secretName: rich}]
     rules:
-    - {host: example.com, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}}
+    - host: example.com
+      http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}
     - {host: empty.example.com}
 - apiVersion: networking.k8s.io/v1
   kind: IngressClass
@@ -146,13 +157,22 @@ items:
   provisioner: example.com/disk
   allowVolumeExpansion: false
   allowedTopologies: [{matchLabelExpressions: [{key: zone, values: [a]}]}]
-- {apiVersion: storage.k8s.io/v1, kind: VolumeAttributesClass, metadata: {name: rich}, driverName: example.com, parameters: {a: b}}
+- apiVersion: storage.k8s.io/v1
+  kind: VolumeAttributesClass
+  metadata: {name: rich}
+  driverName: example.com
+  parameters: {a: b}
 - {apiVersion: storage.k8s.io/v1, kind: CSIDriver, metadata: {name: rich}, spec: {tokenRequests: [{audience: ""}]}}
 - apiVersion: storage.k8s.io/v1
   kind: CSINode
   metadata: {name: node-0}
   spec: {drivers: [{name: example.com, nodeID: zero, allocatable: {count: 0}}]}
-- {apiVersion: storage.k8s.io/v1, kind: CSIStorageCapacity, metadata: {name: rich}, storageClassName: rich, capacity: "0", nodeTopology: {}}
+- apiVersion: storage.k8s.io/v1
+  kind: CSIStorageCapacity
+  metadata: {name: rich}
+  storageClassName: rich
+  capacity: "0"
+  nodeTopology: {}
 - apiVersion: storage.k8s.io/v1
   kind: VolumeAttachment
   metadata: {name: rich}
@@ -201,7 +221,10 @@ items:
     clientConfig: {service: {namespace: rich, name: absent}, caBundle: AP8=}
     rules: &rules [{operations: [CREATE], apiGroups: [absent.example.com], apiVersions: ["*"], resources: ["*"]}]
     matchConditions: [{name: never, expression: "false"}]
-- {apiVersion: admissionregistration.k8s.io/v1, kind: MutatingWebhookConfiguration, metadata: {name: rich}, webhooks: *webhooks}
+- apiVersion: admissionregistration.k8s.io/v1
+  kind: MutatingWebhookConfiguration
+  metadata: {name: rich}
+  webhooks: *webhooks
 - apiVersion: admissionregistration.k8s.io/v1
   kind: ValidatingAdmissionPolicy
   metadata: {name: rich}
@@ -270,7 +293,7 @@ items:
     names: {plural: others, kind: Other}
     conversion:
       strategy: Webhook
-      webhook: {conversionReviewVersions: [v1], clientConfig: {service: {namespace: rich, name: absent, path: /convert}}}
+      webhook: {conversionReviewVersions: [v1], clientConfig: {service: {namespace: rich, name: absent, path: /v}}}
     versions:
     - *version
     - {name: v2, served: false, storage: false, schema: {openAPIV3Schema: {type: object}}}
