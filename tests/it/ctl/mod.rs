@@ -5,6 +5,7 @@ pub mod faithful;
 pub mod help;
 pub mod mirror;
 pub mod missing;
+pub mod objects;
 pub mod reference;
 pub mod retries;
 pub mod routes;

@@ -68,7 +68,7 @@ fn an_object_is_decoded_as_an_api_server_prints_it() {
 
 #[test]
 fn a_change_names_its_fields_and_its_writer() {
-    let map = |colour| BuiltIn::new("v1", "ConfigMap", "a").with(entry(2, "colour", colour));
+    let map = |colour: &str| BuiltIn::new("v1", "ConfigMap", "a").with(entry(2, "colour", colour));
     let (owns_colour, owns_labels) = (r#"{"f:data":{"f:colour":{}}}"#, r#"{"f:metadata":{"f:labels":{}}}"#);
     let long = |end| map(&format!("{}{end}", "x".repeat(200))).bytes();
     let list = |names: [&str; 2]| custom("A", "a", json!({ "list": names.map(|name| json!({ "name": name })) })).into();

@@ -86,10 +86,11 @@ fn rates_and_watches_are_limited_by_user_and_only_root_decides() {
     let cluster = Cluster::lockstep(1, &["--unsafe-no-fsync"]);
     let ctl = Ctl::of(&cluster);
     let (root, alice) = with_alice(&cluster);
+    ctl.fails("--user alice:alice du --by key", "permission denied");
     ctl.ok("--user root:root tenant add t --user alice --write-rate 1 --read-rate 1/s --max-watches 1");
     ctl.ok("--user root --password root tenant add secret --user bob --prefix s --max-bytes 1");
     assert_eq!(ctl.json("--user root:root tenant get secret")["users"], json!(["bob"]));
-    for line in ["put secret v", "du", "du --by key", "tenant list", "tenant delete t", "tenant add u --prefix u"] {
+    for line in ["put secret v", "du", "tenant list", "tenant delete t", "tenant add u --prefix u"] {
         ctl.fails(&format!("--user alice:alice {line}"), "permission denied");
     }
     for refusal in

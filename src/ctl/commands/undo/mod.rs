@@ -206,6 +206,9 @@ impl Undo<'_> {
         }
         if found.selected == 0 {
             let text = format!("no key matches {}, now or at revision {revision}", selection.flags());
+            if !selection.kubernetes.is_empty() {
+                return Err(failed(format!("{text}. Check the name, the moment and --kubernetes-prefix")));
+            }
             report.say(&format!("Nothing to undo: {text}.\n"));
             return Ok(());
         }

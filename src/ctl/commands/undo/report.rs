@@ -65,13 +65,17 @@ impl Report {
         let most = if is_dry_run && !self.is_json { usize::MAX } else { SHOWN_KEYS };
         let (written, mut text) = (plan.with(|fate| *fate == Fate::Written), String::new());
         let (mut prefixes, mut leased) = (PrefixCounts { depth: MAX_DEPTH, counts: BTreeMap::new() }, Vec::new());
-        let mut dependents = 0;
+        let (mut dependents, mut listed) = (0, 0);
+        // Every namespace has many Events, each with a lease. Only `--dry-run` lists them.
+        let is_event =
+            |key: &[u8]| selection.kubernetes.locate(key).is_some_and(|key| key.object.resource == b"events");
         for (nth, position) in written.iter().enumerate() {
             let change = plan.change(*position)?;
             prefixes.add(&change);
-            leased.extend(plan::leases(&change).next().map(|_| *position));
+            leased.extend(plan::leases(&change).next().filter(|_| !is_event(&change.key)).map(|_| *position));
             dependents += usize::from(!selection.has(&change.key));
-            if nth < most {
+            if listed < most && (is_dry_run || written.len() == 1 || !is_event(&change.key)) {
+                listed += 1;
                 text += &change_text(&change, selection);
             } else {
                 stages.share("summing up", nth as u64, written.len() as u64);
@@ -91,7 +95,7 @@ impl Report {
         for position in leased.iter().take(most) {
             self.say(&format!("* {}: it has a live lease\n", shown(&plan.change(*position)?.key)));
         }
-        if [&written, &ended, &locks, &left].iter().any(|positions| positions.len() > most) {
+        if listed < written.len() || [&ended, &locks, &left].iter().any(|positions| positions.len() > most) {
             self.say("… --dry-run shows all keys\n");
         }
         if written.len() > if selection.kubernetes.is_empty() { SHOWN_KEYS } else { 0 } {

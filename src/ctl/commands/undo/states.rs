@@ -52,6 +52,9 @@ pub(crate) struct Change {
     /// Its value at the later moment.
     #[prost(bytes = "bytes", tag = "5")]
     pub value: Bytes,
+    /// Whether it exists at both moments, but was deleted in between.
+    #[prost(bool, tag = "6")]
+    pub is_recreated: bool,
 }
 
 /// Which changes have values and leases.
@@ -182,8 +185,9 @@ pub(super) fn compare(
             found.selected += 1;
             found.namespaces.extend(selection.kubernetes.namespace_of(&key).map(<[u8]>::to_vec));
             if !is_one_history || before != after {
+                let is_recreated = old.is_some() && new.is_some() && before.0 != after.0;
                 let (key, old) = (Bytes::copy_from_slice(&key), old.map(|_| KeyValue::default()));
-                candidates.push(Change { key, old, mod_revision: after.1, ..Change::default() });
+                candidates.push(Change { key, old, mod_revision: after.1, is_recreated, ..Change::default() });
             }
             if candidates.len() == CANDIDATES {
                 compare_values(std::mem::take(&mut candidates), both, values, &mut found, take)?;

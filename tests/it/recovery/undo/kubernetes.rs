@@ -140,6 +140,7 @@ fn a_definition_returns_from_the_archive_while_the_controller_manager_is_stopped
     registry.delete(&[DEFINITION]);
     ctl.fails(&format!("{undo} --to-revision {dying}"), "was Terminating already");
     ctl.fails(&format!("undo /registry/{DATABASE} --yes"), "undo --kubernetes-resource databases.example.com");
+    assert!(!family.iter().any(|key| registry.has(key)));
     ctl.fails("undo --kubernetes-resource typos.example.com --to-revision 2", "no key matches");
     wait_archived(&registry.cluster);
     ctl.ok(&format!("compaction {}", ctl.revision()));
@@ -149,21 +150,24 @@ fn a_definition_returns_from_the_archive_while_the_controller_manager_is_stopped
     assert!(said.contains(&format!("revision {}, before the deletion began", dying - 1)), "{said}");
     assert!(said.ends_with("Start kube-controller-manager again.\n"), "{said}");
     assert!(registry.has(DEFINITION) && family.iter().all(|key| registry.has(key)), "{said}");
-    assert!(ctl.ok(&printed(&said, "resume it with")).contains("Returned 5 of 5 keys"));
+    let resumed = ctl.ok(&printed(&said, "resume it with"));
+    assert!(resumed.contains("Returned 5 of 5 keys"), "{resumed}");
 }
 
 #[test]
 fn without_a_moment_nothing_that_exists_is_changed() {
     let registry = Registry::new();
-    let names = ["configmaps/shop/lost", "configmaps/shop/remade", "namespaces/shop"];
+    let names = ["configmaps/shop/lost", "configmaps/shop/remade", "namespaces/shop", "secrets/shop/remade"];
+    registry.put(names[3], encrypted("key1"));
     registry.put(names[0], config_map("lost", "old").bytes());
     registry.put(names[1], config_map("remade", "old").bytes());
     registry.put(names[2], BuiltIn::new("v1", "Namespace", "shop").terminating().bytes());
     registry.delete(&names);
     registry.put(names[2], BuiltIn::new("v1", "Namespace", "shop").uid("new").bytes());
     registry.put(names[1], config_map("remade", "new").uid("new").bytes());
+    registry.put(names[3], encrypted("key1"));
     registry.put("configmaps/shop/added", config_map("added", "new").bytes());
-    let said = registry.ctl.fails("undo --kubernetes-namespace shop --yes", "keys that were left alone: 1");
+    let said = registry.ctl.fails("undo --kubernetes-namespace shop --yes", "keys that were left alone: 2");
     assert!(said.contains("remade: a new object has its name") && said.contains("Returned 1 of 1 keys"), "{said}");
     assert!(registry.has(names[0]) && registry.has("configmaps/shop/added"));
     registry.ctl.fails("undo --kubernetes-namespace shop --kubernetes-namespace b", "one deletion at a time");
@@ -222,9 +226,9 @@ fn a_namespace_stays_while_an_object_in_it_does() {
 #[test]
 fn a_service_returns_with_its_port_and_address_and_a_claim_fails_without_its_volume() {
     let registry = Registry::new();
-    let keys = ["services/specs/shop/web", "persistentvolumeclaims/shop/data", "namespaces/shop"];
-    registry.put(keys[0], service("web", "10.96.0.3", 30009));
-    registry.put(keys[1], BuiltIn::new("v1", "PersistentVolumeClaim", "data").with(field(2, field(3, "pv"))).bytes());
+    let keys = ["namespaces/shop", "services/specs/shop/web", "persistentvolumeclaims/shop/data"];
+    registry.put(keys[1], service("web", "10.96.0.3", 30009));
+    registry.put(keys[2], BuiltIn::new("v1", "PersistentVolumeClaim", "data").with(field(2, field(3, "pv"))).bytes());
     registry.delete(&keys);
     registry.put("ranges/servicenodeports", bitmap("30000-32767", &[0b1]));
     registry.put("ranges/serviceips", bitmap("10.96.0.0/12", &[0b1]));

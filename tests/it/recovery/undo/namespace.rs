@@ -50,6 +50,8 @@ fn a_namespace_that_is_being_deleted_is_refused() {
         (r#"{"metadata":{"labels":{"a":"Terminating"}}}"#, r#"{"metadata":{"deletionTimestamp":"2026"}}"#, true),
         ("k8s:enc:aesgcm:v1:key:one", "k8s:enc:aesgcm:v1:key:two", false),
     ] {
+        // It shows that the API server can read such values.
+        client.set("/registry/namespaces/other", active);
         let (before, during) = (client.set(key, active), client.set(key, terminating));
         ctl.fails(&undo(before), if is_readable { "is Terminating" } else { "may be Terminating" });
         ctl.ok(&format!("{} --skip-deletion-check --dry-run", undo(before)));

@@ -32,8 +32,8 @@ pub(crate) struct PlanReview<'a> {
     judge: Judge<'a>,
     graph: OwnerGraph,
     registries: BTreeMap<Vec<u8>, RegistryChanges>,
-    /// The hashes of the keys of the objects that return.
-    returning: HashSet<u64>,
+    /// The positions of the deleted objects that are asked for, by the hashes of their keys.
+    returning: HashMap<u64, usize>,
     /// The containers that the plan deletes, with their positions.
     doomed: HashMap<Bytes, usize>,
     /// The containers in which an object stays.
@@ -70,7 +70,7 @@ impl<'a> PlanReview<'a> {
     /// Adds a change of a selected key to the plan.
     pub(crate) fn add(&mut self, plan: &mut Plan<'_>, change: &Change) -> Result<(), Failure> {
         let subject = Subject::of(self.judge.selection, change);
-        let is_recreated = subject.as_ref().is_some_and(Subject::is_recreated);
+        let is_recreated = subject.as_ref().is_some_and(|subject| subject.is_recreated);
         if self.judge.only_missing && change.mod_revision != 0 && !is_recreated {
             return Ok(());
         }
@@ -101,14 +101,14 @@ impl<'a> PlanReview<'a> {
         for position in self.graph.collected(plan) {
             self.adopt(plan, position)?;
         }
+        if !self.judge.skipped.has(rules::OWNERS) {
+            self.leave_dangling(plan)?;
+        }
         for registry in &registries {
-            let returns = |key: &[u8]| self.returning.contains(&hash(key));
+            let returns = |key: &[u8]| self.returning.get(&hash(key)).is_some_and(|position| plan.writes(*position));
             for position in later.take_collected(registry, &returns, &mut self.encrypted, stages)? {
                 self.adopt(plan, position)?;
             }
-        }
-        if !self.judge.skipped.has(rules::OWNERS) {
-            self.leave_dangling(plan)?;
         }
         for (_, position) in self.doomed.iter().filter(|(key, _)| self.occupied.contains(*key)) {
             plan.leave(*position, "objects in it would stay. Delete it with kubectl".to_owned(), false);
@@ -152,7 +152,7 @@ impl<'a> PlanReview<'a> {
     pub(crate) fn check_controllers(&self, later: &LaterWrites<'_>, stages: &mut Stages) -> Result<bool, Failure> {
         let mut is_stopped = false;
         for (registry, _) in self.registries.iter().filter(|(_, changes)| changes.needs_restart) {
-            let deleted_by = later.deleted_by(registry, &|key| self.returning.contains(&hash(key)))?;
+            let deleted_by = later.deleted_by(registry, &|key| self.returning.contains_key(&hash(key)))?;
             is_stopped |= controllers::check(later.client, registry, deleted_by, stages)? == ControllerManager::Stopped;
         }
         stages.clear();
@@ -213,7 +213,7 @@ impl<'a> PlanReview<'a> {
         let is_container = subject.key.is_container();
         let changes = self.registries.entry(subject.key.registry.to_vec()).or_default();
         if subject.returns() {
-            self.returning.insert(hash(&key[..]));
+            self.returning.insert(hash(&key[..]), position);
             match subject.old_object() {
                 _ if is_container => changes.has_returning_container = true,
                 Some(_) => _ = changes.owner_namespaces.insert(subject.key.object.namespace.map(<[u8]>::to_vec)),

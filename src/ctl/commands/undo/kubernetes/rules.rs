@@ -62,6 +62,8 @@ pub(super) struct Subject<'a> {
     pub key: RegistryKey<'a>,
     pub old: Option<StoredValue>,
     pub now: Option<StoredValue>,
+    /// Whether the present object is another one of the same name.
+    pub is_recreated: bool,
 }
 
 /// Applies the rules, and keeps what they have read.
@@ -112,22 +114,22 @@ impl<'a> Subject<'a> {
     pub(super) fn of(selection: &Selection, change: &'a Change) -> Option<Subject<'a>> {
         let key = selection.kubernetes.locate(&change.key)?;
         let old = change.old.as_ref().map(|old| StoredValue::of(&old.value, true));
-        Some(Subject { key, old, now: (change.mod_revision != 0).then(|| StoredValue::of(&change.value, true)) })
+        let now = (change.mod_revision != 0).then(|| StoredValue::of(&change.value, true));
+        // An undo makes a key anew, too, so only the UID is certain.
+        let is_recreated = match old.as_ref().zip(now.as_ref()) {
+            Some((StoredValue::Object(old), StoredValue::Object(now))) => old.metadata.uid != now.metadata.uid,
+            both => change.is_recreated && both.is_some_and(|(old, _)| !old.is_foreign()),
+        };
+        Some(Subject { key, old, now, is_recreated })
     }
 
     pub(super) fn old_object(&self) -> Option<&KubernetesObject> {
         self.old.as_ref()?.object()
     }
 
-    /// Whether the present object is another one of the same name.
-    pub(super) fn is_recreated(&self) -> bool {
-        let both = self.old_object().zip(self.now.as_ref().and_then(StoredValue::object));
-        both.is_some_and(|(old, now)| old.metadata.uid != now.metadata.uid)
-    }
-
     /// Whether an object that has been deleted comes back.
     pub(super) fn returns(&self) -> bool {
-        self.is_recreated() || (self.now.is_none() && self.old.as_ref().is_some_and(|old| !old.is_foreign()))
+        self.is_recreated || (self.now.is_none() && self.old.as_ref().is_some_and(|old| !old.is_foreign()))
     }
 
     /// Whether a controller makes an equivalent object if this one is missing.
@@ -253,7 +255,7 @@ fn is_terminating(_: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Ver
 
 /// A finalizer protects something outside the store, such as a volume.
 fn has_finalizers(_: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
-    let is_removed = subject.old.is_none() || subject.is_recreated();
+    let is_removed = subject.old.is_none() || subject.is_recreated;
     let now = subject.now.as_ref().and_then(StoredValue::object).filter(|_| is_removed);
     Ok(now.filter(|now| !now.metadata.finalizers.is_empty()).map(|now| {
         let names = printable(now.metadata.finalizers.join(", ").as_bytes());
