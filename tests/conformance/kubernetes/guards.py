@@ -14,6 +14,7 @@ Checks = Callable[..., None]
 
 def undo_does_no_harm(checks: Checks, new_cluster: Callable[..., Cluster], _options) -> None:
     with new_cluster("guards") as cluster:
+        the_last_secret_returns(checks, cluster)
         kind_of = open_shops(cluster, [NAMESPACE, BACKGROUND, DEFINITION])
         owners_wait_for_a_restart(checks, cluster, kind_of)
         shop = next(iter(kind_of))
@@ -21,6 +22,24 @@ def undo_does_no_harm(checks: Checks, new_cluster: Callable[..., Cluster], _opti
         a_newer_claim_stays(checks, cluster, shop)
         the_archive_outlasts_a_compaction(checks, cluster, kind_of)
         a_secret_under_a_retired_key_stays_away(checks, cluster, shop)
+
+
+def the_last_secret_returns(checks: Checks, cluster: Cluster) -> None:
+    """Without a present Secret, the store does not show which key is in use."""
+    shop = Shop(cluster.api, "first")
+    shop.add_secret("token")
+    must_work([shop])
+    before = Survey([shop])
+    delete(cluster, {shop: NAMESPACE})
+    cluster.stop_controllers()
+    done = undo(cluster, shop, NAMESPACE)
+    checks("the cluster's only Secret stays away", is_left_alone(done, "/registry/secrets/first/token"), report(done))
+    cluster.must_kubectl("create", "secret", "generic", "probe")
+    done = undo(cluster, shop, NAMESPACE)
+    found = faults([shop], before)
+    checks("beside a new Secret, the same command returns it", done.returncode == 0 and not found,
+           f"{found} {report(done)}")
+    cluster.start_controllers()
 
 
 def owners_wait_for_a_restart(checks: Checks, cluster: Cluster, kind_of: dict) -> None:
