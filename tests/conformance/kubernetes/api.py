@@ -6,6 +6,7 @@ import json
 import re
 import ssl
 import threading
+import time
 from collections.abc import Iterator
 
 from control_plane import ADDRESS, Broken, Kubeadm
@@ -25,8 +26,10 @@ class Api:
         self.of_thread = threading.local()
 
     def __call__(self, method: str, path: str, body: object = None) -> dict:
-        if not hasattr(self.of_thread, "connection"):
+        # kube-apiserver closes a connection that has been idle for 90 s.
+        if time.monotonic() > getattr(self.of_thread, "reconnect_at", 0):
             self.of_thread.connection = self.connect()
+            self.of_thread.reconnect_at = time.monotonic() + 30
         connection = self.of_thread.connection
         form = "application/merge-patch+json" if method == "PATCH" else "application/json"
         try:

@@ -111,6 +111,8 @@ class Cluster:
         self.apiserver.end(signal.SIGKILL)
         self.apiserver.start()
         self.apiserver.wait(lambda: self.kubectl("get", "--raw", "/readyz").returncode == 0)
+        # The first request on the old connection fails.
+        wait_for("kube-apiserver answers", lambda: self.api.answers("/version"))
 
 
 class StaticPods:

@@ -16,7 +16,7 @@ from shop import DEFINITIONS, Shop, Survey, faults
 
 # The garbage collector looks for new resources every 30 s. Only then does it judge the dependents of a custom resource.
 COLLECTOR_SECONDS = 45
-UNDOS_AT_ONCE = 4
+UNDOS_AT_ONCE = 10
 
 
 @dataclasses.dataclass(frozen=True)
