@@ -98,9 +98,7 @@ pub struct ObjectJson {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct JsonHead<M> {
-    #[serde(default)]
     api_version: String,
-    #[serde(default)]
     kind: String,
     metadata: M,
 }

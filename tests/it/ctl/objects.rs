@@ -112,7 +112,7 @@ fn commands_show_objects_and_a_secret_only_by_its_name() {
     let before = client.set(secret_key, secret("hunter2"));
     client.set(pod_key, pod("web:2").managed_by("helm", 1, "{}").bytes());
     client.set(secret_key, secret("other"));
-    let application = r#"{"kind":"A","metadata":{}}"#;
+    let application = r#"{"apiVersion":"v1","kind":"A","metadata":{}}"#;
     client.set("/app/a", application);
     (0..250).for_each(|nth| _ = client.set(format!("/registry/example.com/as/{nth}"), custom("A", "a", json!(nth))));
     ctl.ok("snapshot save s.db");

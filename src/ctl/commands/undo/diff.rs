@@ -192,7 +192,15 @@ impl Diff<'_> {
             }
             Ok(())
         };
-        states::compare(selection, both, Values::Compared, stages, &mut print).map(drop)
+        states::compare(
+            selection.ranges(),
+            &mut |key, _, _| selection.has(key),
+            both,
+            Values::Compared,
+            stages,
+            &mut print,
+        )
+        .map(drop)
     }
 }
 

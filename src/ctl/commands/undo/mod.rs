@@ -40,6 +40,8 @@ mod span;
 mod states;
 mod write;
 
+use std::collections::BTreeSet;
+
 use lockstep_core::member::archive::catalog::Target;
 use lockstep_host::golang::quote;
 use lockstep_host::text::time;
@@ -200,18 +202,14 @@ impl Undo<'_> {
         let mut review = PlanReview::new(selection, (&old, &new), &self.skipped, self.only_missing())?;
         let found =
             self.compare((&old, &new), planned.is_none(), &mut stages, &mut |change| review.add(plan, change))?;
-        // After an interrupted undo, the way back may name a namespace of which nothing has returned yet.
-        if found.selected == 0 || !self.skipped.has_deletion() {
-            selection.kubernetes.check_seen(&found.namespaces, revision)?;
-        }
-        if found.selected == 0 {
+        let Some(found) = found else {
             let text = format!("no key matches {}, now or at revision {revision}", selection.flags());
             if !selection.kubernetes.is_empty() {
                 return Err(failed(format!("{text}. Check the name, the moment and --kubernetes-prefix")));
             }
             report.say(&format!("Nothing to undo: {text}.\n"));
             return Ok(());
-        }
+        };
         let later = self.sources.later(self.archive.as_ref(), &self.old, states::revision(client, selection)?);
         let later = LaterWrites { since: later.since.filter(|_| !found.has_diverged), ..later };
         review.complete(plan, &later, &mut stages)?;
@@ -260,16 +258,25 @@ impl Undo<'_> {
         self.old.is_before_deletion || self.context.flags.bool(ONLY_MISSING.name)
     }
 
-    /// Passes on the changes between the old state and that of the plan, or else the newest one.
+    /// Passes on the changes between the old state and that of the plan, or else the newest one. `None` if no key is
+    /// selected.
     fn compare(
         &self,
         both: (&State<'_>, &State<'_>),
         is_plan_compacted: bool,
         stages: &mut Stages,
         take: &mut dyn FnMut(&Change) -> Result<(), Failure>,
-    ) -> Result<Comparison, Failure> {
-        let mut has_deleted = false;
-        let found = states::compare(self.selection, both, Values::All, stages, &mut |changes| {
+    ) -> Result<Option<Comparison>, Failure> {
+        let (selection, mut has_deleted, mut has_keys, mut namespaces) =
+            (self.selection, false, false, BTreeSet::new());
+        let mut picks = |key: &[u8], _: Option<&_>, _: Option<&_>| {
+            let is_selected = selection.has(key);
+            has_keys |= is_selected;
+            let unseen = selection.kubernetes.namespace_of(key).filter(|it| is_selected && !namespaces.contains(*it));
+            namespaces.extend(unseen.map(<[u8]>::to_vec));
+            is_selected
+        };
+        let found = states::compare(selection.ranges(), &mut picks, both, Values::All, stages, &mut |changes| {
             has_deleted |= changes.iter().any(|change| change.mod_revision == 0);
             changes.iter().try_for_each(&mut *take)
         })?;
@@ -286,7 +293,11 @@ impl Undo<'_> {
                 self.planned_at, INCLUDE_DELETED.name
             )));
         }
-        Ok(found)
+        // After an interrupted undo, the way back may name a namespace of which nothing has returned yet.
+        if !self.skipped.has_deletion() {
+            selection.kubernetes.check_seen(&namespaces, self.old.revision)?;
+        }
+        Ok(has_keys.then_some(found))
     }
 
     fn why_nothing(&self, plan: &Plan<'_>) -> String {

@@ -140,8 +140,8 @@ impl<'a> Sources<'a> {
             };
             return Err(failed(format!("{place} no deletion of {}. Check the name; or give {advice}", shown(key))));
         };
-        // Its deletion may have begun, and taken much along, long before its key went.
-        let hides_start = value.is_opaque() && scope.locate(key).is_some_and(|key| key.is_container());
+        // Its deletion may have begun, and taken much along, long before its key went. Secrets seldom have finalizers.
+        let hides_start = value.is_opaque() && scope.locate(key).is_some_and(|key| key.object.resource != b"secrets");
         if hides_start || value.is_foreign() {
             let text = format!("{} is {}, so {NEEDS_MOMENT}; `history` shows its writes", shown(key), value.summary());
             return Err(Failure::new(code::BAD_ARGS, text));

@@ -3,7 +3,6 @@
 //! Keys are listed without values. Values are read only for selected keys that may differ. Changes are passed on as
 //! they are found.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -65,11 +64,10 @@ pub(super) enum Values {
     Compared,
 }
 
-#[derive(Default)]
+/// Whether a key is compared, given its old and its new revisions.
+pub(super) type KeyFilter<'a> = &'a mut dyn FnMut(&[u8], Option<&KeyValue>, Option<&KeyValue>) -> bool;
+
 pub(super) struct Comparison {
-    pub selected: u64,
-    /// The namespaces of Kubernetes that the selected keys are in.
-    pub namespaces: BTreeSet<Vec<u8>>,
     /// Whether the later state cannot have come from the earlier one.
     pub has_diverged: bool,
 }
@@ -145,7 +143,7 @@ impl State<'_> {
         }
     }
 
-    pub(super) fn keys(&self, (key, end): (Bytes, Bytes)) -> Keys<'_> {
+    fn keys(&self, (key, end): (Bytes, Bytes)) -> Keys<'_> {
         Keys::new(key, 0, move |key| {
             let page = self.range(key, end.clone(), true)?;
             let is_full = page.len() == PAGE_KEYS as usize;
@@ -161,16 +159,17 @@ impl State<'_> {
 
 /// `take` gets the changes in parts, in the order of their keys.
 pub(super) fn compare(
-    selection: &Selection,
+    ranges: Vec<(Bytes, Bytes)>,
+    picks: KeyFilter<'_>,
     (old, new): (&State<'_>, &State<'_>),
     values: Values,
     stages: &mut Stages,
     take: &mut dyn FnMut(Vec<Change>) -> Result<(), Failure>,
 ) -> Result<Comparison, Failure> {
     let (is_one_history, then) = (matches!((old, new), (State::Cluster(..), State::Cluster(..))), old.revision());
-    let (mut found, mut count) = (Comparison { has_diverged: then > new.revision(), ..Comparison::default() }, 0);
+    let (mut found, mut count) = (Comparison { has_diverged: then > new.revision() }, 0);
     let (both, mut candidates) = ((old, new), Vec::new());
-    for range in selection.ranges() {
+    for range in ranges {
         let (mut olds, mut news) = (old.keys(range.clone()), new.keys(range));
         while let Some((key, old, new)) = olds.next_with(&mut news)? {
             count += 1;
@@ -179,11 +178,9 @@ pub(super) fn compare(
                 [&old, &new].map(|kv| kv.as_ref().map_or((0, 0), |kv| (kv.create_revision, kv.mod_revision)));
             let contradicts = |before, after| (1..=then).contains(&after) && before != after;
             found.has_diverged |= contradicts(before.0, after.0) || contradicts(before.1, after.1);
-            if !selection.has(&key) {
+            if !picks(&key, old.as_ref(), new.as_ref()) {
                 continue;
             }
-            found.selected += 1;
-            found.namespaces.extend(selection.kubernetes.namespace_of(&key).map(<[u8]>::to_vec));
             if !is_one_history || before != after {
                 let is_recreated = old.is_some() && new.is_some() && before.0 != after.0;
                 let (key, old) = (Bytes::copy_from_slice(&key), old.map(|_| KeyValue::default()));

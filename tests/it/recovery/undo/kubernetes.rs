@@ -106,7 +106,7 @@ fn an_owner_returns_with_its_dependents_once_the_controller_manager_has_restarte
     registry.renew("second");
     registry.delete(&family);
     registry.delete(&["configmaps/shop/unrelated"]);
-    (0..15).for_each(|_| registry.renew("second"));
+    (0..3).for_each(|_| _ = registry.put("masterleases/10.0.0.1", ""));
     registry.delete(&["secrets/shop/revoked"]);
 
     let undo = format!("undo /registry/{DATABASE} --yes");
@@ -129,7 +129,8 @@ fn an_owner_returns_with_its_dependents_once_the_controller_manager_has_restarte
 #[test]
 fn a_definition_returns_from_the_archive_while_the_controller_manager_is_stopped() {
     let registry = Registry::of(archiving().0);
-    let definition = |metadata| json!({ "kind": "CustomResourceDefinition", "metadata": metadata }).to_string();
+    let definition =
+        |metadata| json!({ "apiVersion": "v1", "kind": "CustomResourceDefinition", "metadata": metadata }).to_string();
     registry.put(DEFINITION, definition(json!({ "uid": "d" })));
     let (ctl, family) = (&registry.ctl, registry.add_database());
     let dying =
@@ -195,8 +196,11 @@ fn each_rule_leaves_its_object_alone_unless_it_is_skipped() {
             None,
             "its owner Job gone is gone",
         ),
+        ("versions", DATABASE, Some(custom("Database", "a", json!({})).into()), None, "lack the stored version v1"),
     ];
     let registry = Registry::new();
+    let versions = json!({ "versions": [{ "name": "v2" }] });
+    registry.put(DEFINITION, custom("CustomResourceDefinition", "d", versions));
     registry.put("secrets/b/b", encrypted("key2"));
     registry.put("services/specs/b/b", service("b", "10.0.0.1", 30080));
     for (check, key, old, now, says) in cases {
@@ -211,6 +215,66 @@ fn each_rule_leaves_its_object_alone_unless_it_is_skipped() {
     registry.client.set("/k8s/configmaps/shop/a", map().bytes());
     registry.ctl.fails("undo --prefix /k8s/ --to-revision 1", "--kubernetes-prefix");
     registry.ctl.ok("undo --prefix /k8s/ --to-revision 1 --kubernetes-prefix /k8s --dry-run");
+}
+
+#[test]
+fn dependents_return_while_they_are_terminating_or_have_been_made_anew() {
+    let registry = Registry::new();
+    let keys = ["statefulsets/shop/db", "persistentvolumeclaims/shop/data", "configmaps/shop/settings"];
+    let claim = BuiltIn::new("v1", "PersistentVolumeClaim", "data").owned_by("StatefulSet", "db");
+    let waiting = claim.clone().terminating().finalizer("kubernetes.io/pvc-protection").bytes();
+    let old =
+        [BuiltIn::new("apps/v1", "StatefulSet", "db"), claim, config_map("a", "old").owned_by("StatefulSet", "db")];
+    let revision = keys.iter().zip(&old).map(|(key, object)| registry.put(key, object.bytes())).max().expect("keys");
+    let are_back = || {
+        keys.iter()
+            .zip(&old)
+            .all(|(key, it)| registry.client.value(format!("/registry/{key}")) == Some(it.bytes().into()))
+    };
+    registry.delete(&[keys[0], keys[2]]);
+    registry.put(keys[1], &waiting);
+    registry.put(keys[2], config_map("a", "new").uid("new").bytes());
+    registry.renew("second");
+    registry.ctl.ok(&format!("undo /registry/{} --to-revision {revision} --yes", keys[0]));
+    assert!(are_back());
+    registry.put(keys[1], &waiting);
+    registry.ctl.ok(&format!("undo /registry/{} --yes", keys[1]));
+    assert!(are_back());
+}
+
+#[test]
+fn plans_have_what_goes_with_an_object_and_spare_a_tracked_endpoint_slice() {
+    let registry = Registry::new();
+    let slice =
+        |field| BuiltIn::new("discovery.k8s.io/v1", "EndpointSlice", "a").owned_by("Service", "a").with(field).bytes();
+    let keys = ["services/specs/shop/db", "services/endpoints/shop/db", DATABASE, "configmaps/shop/a"];
+    registry.put("example.com/databases/other/a", encrypted("key1"));
+    registry.put(keys[0], service("db", "None", 0));
+    registry.put(keys[1], BuiltIn::new("v1", "Endpoints", "db").bytes());
+    registry.put(keys[2], encrypted("key1"));
+    registry.put(keys[3], config_map("a", "red").owned_by("Database", "orders").bytes());
+    let revision = registry.put("endpointslices/shop/a", slice(Vec::new()));
+    registry.put("endpointslices/shop/a", slice(field(4, "IPv4")));
+    registry.delete(&keys);
+    let plan = |key: &str| registry.ctl.ok(&format!("undo /registry/{key} --to-revision {revision} --dry-run"));
+    assert!(plan(keys[0]).contains(keys[1]) && plan(keys[2]).contains(keys[3]));
+    assert!(plan("endpointslices/shop/a").contains("its controller keeps it up to date"));
+    registry.ctl.fails(&format!("undo /registry/{DATABASE}"), "is encrypted with aescbc:v1:key1, so undo needs");
+}
+
+#[test]
+fn the_last_secret_returns_unless_an_api_server_has_restarted() {
+    let registry = Registry::new();
+    let start = |holder| {
+        let lease = BuiltIn::new("coordination.k8s.io/v1", "Lease", "a").with(field(2, field(1, holder)));
+        registry.put("leases/kube-system/apiserver-a", lease.bytes())
+    };
+    start("first");
+    registry.put("secrets/shop/a", encrypted("key1"));
+    registry.delete(&["secrets/shop/a"]);
+    assert!(registry.ctl.ok("undo /registry/secrets/shop/a --dry-run").contains("Plan: write 1 keys"));
+    start("second");
+    registry.ctl.fails("undo /registry/secrets/shop/a --yes", "which no present value");
 }
 
 #[test]

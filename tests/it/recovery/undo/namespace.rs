@@ -47,7 +47,11 @@ fn a_namespace_that_is_being_deleted_is_refused() {
     let undo = |revision: i64| format!("undo --kubernetes-namespace shop --to-revision {revision} --yes");
     for (active, terminating, is_readable) in [
         ("k8s\0\x12\x08\x0a\x06\x0a\x04shop", "k8s\0\x12\x0c\x0a\x0a\x0a\x04shop\x4a\x02\x08\x01", true),
-        (r#"{"metadata":{"labels":{"a":"Terminating"}}}"#, r#"{"metadata":{"deletionTimestamp":"2026"}}"#, true),
+        (
+            r#"{"apiVersion":"v1","kind":"Namespace","metadata":{"labels":{"a":"Terminating"}}}"#,
+            r#"{"apiVersion":"v1","kind":"Namespace","metadata":{"deletionTimestamp":"2026"}}"#,
+            true,
+        ),
         ("k8s:enc:aesgcm:v1:key:one", "k8s:enc:aesgcm:v1:key:two", false),
     ] {
         // It shows that the API server can read such values.

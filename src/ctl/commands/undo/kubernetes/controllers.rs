@@ -44,10 +44,6 @@ struct LeaderLease {
     age: Duration,
 }
 
-pub(super) fn lease_key(registry: &[u8]) -> Bytes {
-    [registry, b"leases/kube-system/kube-controller-manager"].concat().into()
-}
-
 /// Fails if the process that ran at revision `deleted_by` may still run.
 pub(super) fn check(
     client: &Client,
@@ -55,7 +51,7 @@ pub(super) fn check(
     deleted_by: i64,
     stages: &mut Stages,
 ) -> Result<ControllerManager, Failure> {
-    let key = lease_key(registry);
+    let key = Bytes::from([registry, b"leases/kube-system/kube-controller-manager"].concat());
     let read = |revision| -> Result<_, Failure> {
         Ok(State::Cluster(client, revision).get(std::slice::from_ref(&key))?.pop().flatten().map(LeaderLease::of))
     };

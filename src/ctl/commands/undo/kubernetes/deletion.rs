@@ -11,7 +11,6 @@ use lockstep_proto::etcdserverpb::watch_create_request::FilterType;
 use super::super::archived::Archived;
 use super::super::past::{self, End, Written};
 use super::super::states::{self, State};
-use super::controllers::lease_key;
 use crate::Failure;
 use crate::client::Client;
 use crate::commands::widen;
@@ -19,8 +18,13 @@ use crate::kubernetes::value::StoredValue;
 use crate::offline::replay;
 use crate::progress::Stages;
 
-/// The garbage collector has finished when it has deleted nothing for so many renewals of its Lease: 30 s.
-const QUIET_RENEWALS: u32 = 15;
+/// The garbage collector has finished when no owner has been deleted for the first time, and no encrypted value for the
+/// second.
+const QUIET_SECONDS: u32 = 30;
+const GAP_SECONDS: u32 = 12;
+/// Revisions have no times, so the renewals of these keys are the clock. Each is a prefix, with its interval in seconds.
+const HEARTBEATS: [(&str, u32); 3] =
+    [("leases/kube-system/kube-controller-manager", 2), ("leases/kube-system/apiserver-", 10), ("masterleases/", 10)];
 
 /// Follows the writes of one key, to find where its last deletion began.
 #[derive(Default)]
@@ -120,21 +124,23 @@ impl LaterWrites<'_> {
         stages: &mut Stages,
     ) -> Result<Vec<usize>, Failure> {
         let Some(since) = self.since.filter(|_| !candidates.is_empty()) else { return Ok(Vec::new()) };
-        let (lease, mut quiet_renewals, mut collected) = (lease_key(registry), QUIET_RENEWALS, Vec::new());
+        // The seconds since the last deletion, by each clock. `None` if the collector is not at work.
+        let (mut quiet, mut collected) = (None::<HashMap<Bytes, u32>>, Vec::new());
         let mut follow = |Written { kv, is_deletion, .. }: Written| {
-            if kv.mod_revision <= since {
-                return true;
-            }
-            if kv.key == lease {
-                quiet_renewals += 1;
-            } else if returns(&kv.key) && (is_deletion || StoredValue::of(&kv.value, true).is_terminating()) {
-                quiet_renewals = 0;
-            } else if is_deletion
-                && quiet_renewals < QUIET_RENEWALS
-                && let Some(position) = candidates.remove(&kv.key)
-            {
-                collected.push(position);
-                quiet_renewals = 0;
+            let Some(name) = kv.key.strip_prefix(registry).filter(|_| kv.mod_revision > since) else { return true };
+            if returns(&kv.key) && (is_deletion || StoredValue::of(&kv.value, true).is_terminating()) {
+                quiet = Some(HashMap::new());
+            } else if let Some(clocks) = &mut quiet {
+                if let Some((_, interval)) = HEARTBEATS.iter().find(|(prefix, _)| name.starts_with(prefix.as_bytes())) {
+                    let seconds = clocks.entry(kv.key.clone()).or_default();
+                    *seconds += interval;
+                    if *seconds >= QUIET_SECONDS {
+                        quiet = None;
+                    }
+                } else if is_deletion && let Some(position) = candidates.remove(&kv.key) {
+                    collected.push(position);
+                    clocks.values_mut().for_each(|seconds| *seconds = (QUIET_SECONDS - GAP_SECONDS).min(*seconds));
+                }
             }
             !candidates.is_empty()
         };

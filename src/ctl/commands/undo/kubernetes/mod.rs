@@ -5,7 +5,8 @@
 //! scope        the keys of a namespace or a custom resource, and the flags that name them
 //! deletion     finds the revision before a deletion, and the encrypted values that it has taken along
 //! rules        the table that judges each change of a plan
-//! ownership    adds the dependents of what returns, and keeps objects away whose owners are gone
+//! survey       finds the owners and dependents that are not selected
+//! ownership    who owns whom, and in which order they return
 //! services     the ports and addresses of Services
 //! controllers  whether the controller manager has been stopped or restarted
 //! review       runs these before the plan is shown, and reads the keys back afterwards
@@ -18,3 +19,4 @@ pub(super) mod review;
 pub(super) mod rules;
 pub(super) mod scope;
 mod services;
+mod survey;

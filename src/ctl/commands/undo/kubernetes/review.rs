@@ -7,7 +7,7 @@ use bytes::Bytes;
 use lockstep_host::golang::printable;
 use lockstep_proto::mvccpb::KeyValue;
 
-use super::super::plan::{Plan, WriteOrder};
+use super::super::plan::{Fate, Plan, WriteOrder};
 use super::super::selection::Selection;
 use super::super::shown;
 use super::super::states::{self, Change, State};
@@ -15,11 +15,11 @@ use super::controllers::{self, ControllerManager};
 use super::deletion::LaterWrites;
 use super::ownership::{self, OwnerGraph, hash};
 use super::rules::{self, Judge, SkippedChecks, Subject, Verdict, overridable};
-use super::scope::PREFIX;
+use super::scope::{PREFIX, RegistryKey};
 use super::services::{self, Allocation, Allocations};
+use super::survey::{OwnerReach, RegistrySurvey};
 use crate::client::Client;
 use crate::commands::snapshot::failed;
-use crate::commands::widen;
 use crate::kubernetes::value::StoredValue;
 use crate::progress::Stages;
 use crate::{Failure, say_error};
@@ -47,10 +47,12 @@ pub(crate) struct PlanReview<'a> {
 /// What a plan does in one registry.
 #[derive(Default)]
 struct RegistryChanges {
-    /// Where objects return that can own others. `None` stands for the whole cluster.
-    owner_namespaces: HashSet<Option<Vec<u8>>>,
-    has_returning_container: bool,
-    has_returning_opaque: bool,
+    reach: OwnerReach,
+    /// The numbers of the objects that return and can own others, and of those whose owners are unknown.
+    owners: usize,
+    opaque: usize,
+    /// Whether one object is counted as both.
+    has_opaque_owner: bool,
     needs_restart: bool,
 }
 
@@ -70,18 +72,12 @@ impl<'a> PlanReview<'a> {
     /// Adds a change of a selected key to the plan.
     pub(crate) fn add(&mut self, plan: &mut Plan<'_>, change: &Change) -> Result<(), Failure> {
         let subject = Subject::of(self.judge.selection, change);
-        let is_recreated = subject.as_ref().is_some_and(|subject| subject.is_recreated);
-        if self.judge.only_missing && change.mod_revision != 0 && !is_recreated {
+        if self.judge.only_missing && change.mod_revision != 0 && !subject.as_ref().is_some_and(Subject::returns) {
             return Ok(());
         }
         self.judge.selection.kubernetes.check_in_no_other(&change.key)?;
         let position = plan.add(change)?;
         let Some(subject) = subject else { return check_outside_of_registry(change) };
-        if self.judge.only_missing && is_recreated {
-            // What was in a container can return into its successor.
-            let is_harmless = subject.key.is_container() || subject.is_replaceable();
-            plan.leave(position, "a new object has its name; --to-revision replaces that".to_owned(), is_harmless);
-        }
         self.graph.add(position, &subject);
         self.admit(plan, position, &subject, &change.key)
     }
@@ -95,14 +91,22 @@ impl<'a> PlanReview<'a> {
     ) -> Result<(), Failure> {
         let unknown_owners = self.graph.unknown_owners();
         let registries = Vec::from_iter(self.registries.keys().cloned());
+        let mut endpoints = Vec::new();
         for registry in &registries {
-            self.survey(plan, registry, &unknown_owners, stages)?;
+            endpoints.extend(self.survey(plan, registry, &unknown_owners, stages)?);
         }
         for position in self.graph.collected(plan) {
             self.adopt(plan, position)?;
         }
         if !self.judge.skipped.has(rules::OWNERS) {
             self.leave_dangling(plan)?;
+        }
+        for (position, service) in endpoints {
+            if *plan.fate(position) == Fate::Unrelated
+                && self.returning.get(&hash(&service[..])).is_some_and(|service| plan.writes(*service))
+            {
+                self.adopt(plan, position)?;
+            }
         }
         for registry in &registries {
             let returns = |key: &[u8]| self.returning.get(&hash(key)).is_some_and(|position| plan.writes(*position));
@@ -116,7 +120,8 @@ impl<'a> PlanReview<'a> {
         let pairs = self.graph.returning(plan);
         ownership::order(plan, &pairs);
         for changes in self.registries.values_mut() {
-            let may_be_owned = changes.has_returning_opaque && !changes.owner_namespaces.is_empty();
+            // No object owns itself.
+            let may_be_owned = changes.owners * changes.opaque > usize::from(changes.has_opaque_owner);
             changes.needs_restart = (may_be_owned || !pairs.is_empty()) && !self.judge.skipped.has(rules::CONTROLLERS);
         }
         stages.clear();
@@ -202,6 +207,11 @@ impl<'a> PlanReview<'a> {
         key: &Bytes,
     ) -> Result<(), Failure> {
         plan.set_replaceable(position, subject.is_replaceable());
+        if self.judge.only_missing && subject.is_recreated {
+            // What was in a container can return into its successor.
+            let why = "a new object has its name; --to-revision replaces that".to_owned();
+            plan.leave(position, why, subject.key.is_container());
+        }
         match if plan.writes(position) { self.judge.verdict(subject)? } else { None } {
             Some(Verdict::Leave(why)) => plan.leave(position, why, false),
             Some(Verdict::Faulty(why)) => plan.faults.push((position, why)),
@@ -214,10 +224,15 @@ impl<'a> PlanReview<'a> {
         let changes = self.registries.entry(subject.key.registry.to_vec()).or_default();
         if subject.returns() {
             self.returning.insert(hash(&key[..]), position);
-            match subject.old_object() {
-                _ if is_container => changes.has_returning_container = true,
-                Some(_) => _ = changes.owner_namespaces.insert(subject.key.object.namespace.map(<[u8]>::to_vec)),
-                None => changes.has_returning_opaque |= plan.writes(position),
+            let is_opaque = subject.old_object().is_none();
+            let can_own = !is_opaque || subject.key.object.resource != b"secrets";
+            if can_own {
+                changes.reach.add(subject.key);
+            }
+            if plan.writes(position) && !is_container {
+                changes.owners += usize::from(can_own);
+                changes.opaque += usize::from(is_opaque);
+                changes.has_opaque_owner |= can_own && is_opaque;
             }
         }
         match (&subject.old, plan.writes(position)) {
@@ -234,61 +249,44 @@ impl<'a> PlanReview<'a> {
         Ok(())
     }
 
-    /// Lists a whole registry, then and now. Finds the deleted keys that may have been dependents, the owners outside of
-    /// the plan, and the keys that stay in a container that the plan deletes.
+    /// Adds the objects that may have been dependents to the plan, as unrelated ones. Returns the positions of the
+    /// Endpoints among them, with the keys of their Services, which take them along without owning them.
     fn survey(
         &mut self,
         plan: &mut Plan<'_>,
         registry: &[u8],
         unknown_owners: &HashSet<u64>,
         stages: &mut Stages,
-    ) -> Result<(), Failure> {
-        let (selection, changes) = (self.judge.selection, &self.registries[registry]);
-        let has_owners = changes.has_returning_container || !changes.owner_namespaces.is_empty();
-        if !has_owners && unknown_owners.is_empty() && self.doomed.is_empty() {
-            return Ok(());
-        }
-        let range = widen(registry, None, true, false);
-        let (mut olds, mut news, mut count) = (self.judge.old.keys(range.clone()), self.judge.now.keys(range), 0);
-        let (mut deleted, mut owners) = (Vec::new(), Vec::new());
-        while let Some((key, old, now)) = olds.next_with(&mut news)? {
-            count += 1;
-            stages.count("keys searched for owners and dependents", count);
-            let Some(place) = selection.kubernetes.locate(&key).filter(|place| place.registry == registry) else {
-                continue;
-            };
-            if now.is_none() {
-                let may_be_owned = changes.has_returning_container || changes.may_own_in(place.object.namespace);
-                deleted.extend((may_be_owned && !selection.has(&key)).then(|| Bytes::copy_from_slice(&key)));
-                continue;
+    ) -> Result<Vec<(usize, Bytes)>, Failure> {
+        let (reach, mut endpoints) = (&self.registries[registry].reach, Vec::new());
+        let survey = RegistrySurvey { registry, reach, unknown_owners, doomed: &self.doomed };
+        let found = survey.run(&self.judge, stages, &mut |change, subject| {
+            let RegistryKey { object, .. } = subject.key;
+            let is_encrypted = subject.old_object().is_none() && reach.has_encrypted(subject.key);
+            let is_endpoints = object.resource == b"services/endpoints" && !subject.is_replaceable();
+            let has_owners = subject.old_object().is_some_and(|it| !it.metadata.owner_references.is_empty());
+            if !is_encrypted && !is_endpoints && !has_owners {
+                return Ok(());
             }
-            if !unknown_owners.is_empty() && unknown_owners.contains(&hash(place.object.name)) {
-                owners.push(Bytes::copy_from_slice(&key));
+            let position = plan.add_unrelated(change)?;
+            self.graph.add(position, subject);
+            if is_endpoints {
+                let name = [object.namespace.unwrap_or_default(), b"/", object.name].concat();
+                endpoints.push((position, subject.key.beside(services::RESOURCE, &name)));
+            } else if is_encrypted {
+                self.encrypted.insert(Bytes::copy_from_slice(&change.key), position);
             }
-            if !self.doomed.is_empty() && (old.is_some() || !selection.has(&key)) {
-                self.occupied.extend(place.containers().filter(|container| self.doomed.contains_key(container)));
-            }
-        }
-        self.judge.now.for_each_of(&owners, &mut |KeyValue { key, value, .. }| {
+            Ok(())
+        })?;
+        self.occupied.extend(found.occupied);
+        self.judge.now.for_each_of(&found.owners, &mut |KeyValue { key, value, .. }| {
             let owner = Some(StoredValue::of(&value, true)).filter(|owner| !owner.is_terminating());
-            if let Some((key, owner)) = selection.kubernetes.locate(&key).zip(owner) {
+            if let Some((key, owner)) = self.judge.selection.kubernetes.locate(&key).zip(owner) {
                 self.graph.add_present(key, &owner);
             }
             Ok(true)
         })?;
-        self.judge.old.for_each_of(&deleted, &mut |old| {
-            let change = Change { key: Bytes::copy_from_slice(&old.key), old: Some(old), ..Change::default() };
-            let Some(subject) = Subject::of(selection, &change) else { return Ok(true) };
-            let is_opaque = subject.old.as_ref().is_some_and(StoredValue::is_opaque);
-            let is_candidate = is_opaque && changes.may_own_in(subject.key.object.namespace);
-            if is_candidate || subject.old_object().is_some_and(|object| !object.metadata.owner_references.is_empty()) {
-                let position = plan.add_unrelated(&change)?;
-                self.graph.add(position, &subject);
-                self.encrypted.extend(is_candidate.then(|| (change.key.clone(), position)));
-            }
-            Ok(true)
-        })?;
-        Ok(())
+        Ok(endpoints)
     }
 
     /// Adds a dependent that was not selected.
@@ -351,13 +349,6 @@ impl<'a> PlanReview<'a> {
         let is_gone =
             |now: &KeyValue| now.create_revision > written_by || scope.read(&now.key, &now.value).is_terminating();
         !scope.read(&old.key, &old.value).is_foreign() && now.is_none_or(is_gone)
-    }
-}
-
-impl RegistryChanges {
-    /// Whether an object that returns can own one in this namespace.
-    fn may_own_in(&self, namespace: Option<&[u8]>) -> bool {
-        self.owner_namespaces.contains(&None) || self.owner_namespaces.contains(&namespace.map(<[u8]>::to_vec))
     }
 }
 

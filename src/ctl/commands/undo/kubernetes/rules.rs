@@ -8,7 +8,7 @@ use lockstep_host::golang::printable;
 use super::super::selection::Selection;
 use super::super::shown;
 use super::super::states::{Change, State};
-use super::scope::RegistryKey;
+use super::scope::{DEFINITIONS, RegistryKey};
 use super::services::{self, Allocations};
 use crate::commands::snapshot::failed;
 use crate::flags::{Flag, Flags, Kind, flag};
@@ -19,26 +19,28 @@ pub(crate) const SKIP: Flag = flag(
     "skip-check",
     Kind::List,
     "",
-    "checks of Kubernetes' objects to skip: deletion, finalizers, encryption, addresses, volumes, owners, controllers",
+    "checks to skip: deletion, finalizers, encryption, addresses, versions, volumes, owners, controllers",
 );
 pub(crate) const SKIP_DELETION: Flag =
     flag("skip-deletion-check", Kind::Bool, "false", "the same as --skip-check=deletion");
 
 pub(super) const DELETION: &str = "deletion";
 pub(super) const ADDRESSES: &str = "addresses";
-/// These two concern the plan as a whole.
+/// These two also concern the plan as a whole.
 pub(super) const OWNERS: &str = "owners";
 pub(super) const CONTROLLERS: &str = "controllers";
 
 type Rule = fn(&mut Judge<'_>, &Subject<'_>) -> Result<Option<Verdict>, Failure>;
 
 /// Each rule has the name under which it can be skipped. The first verdict counts.
-const RULES: [(&str, Rule); 6] = [
+const RULES: [(&str, Rule); 8] = [
     (DELETION, container_is_gone),
     (DELETION, is_terminating),
     ("finalizers", has_finalizers),
     ("encryption", key_is_retired),
     (ADDRESSES, address_is_taken),
+    ("versions", version_is_unknown),
+    (CONTROLLERS, is_tracked_by_generation),
     ("volumes", volume_is_gone),
 ];
 
@@ -80,6 +82,8 @@ pub(super) struct Judge<'a> {
     /// By the prefix of a resource and an old value's provider: the verdict.
     providers: HashMap<(Bytes, Option<String>), Option<String>>,
     allocations: HashMap<Vec<u8>, Allocations>,
+    /// The versions of the definitions that will exist, if they can be read.
+    versions: HashMap<Bytes, Option<Vec<String>>>,
 }
 
 impl SkippedChecks {
@@ -127,9 +131,10 @@ impl<'a> Subject<'a> {
         self.old.as_ref()?.object()
     }
 
-    /// Whether an object that has been deleted comes back.
+    /// Whether an object comes back that has been deleted, or is being deleted.
     pub(super) fn returns(&self) -> bool {
-        self.is_recreated || (self.now.is_none() && self.old.as_ref().is_some_and(|old| !old.is_foreign()))
+        let Some(old) = self.old.as_ref().filter(|old| !old.is_foreign()) else { return false };
+        self.is_recreated || self.now.as_ref().is_none_or(|now| now.is_terminating() && !old.is_terminating())
     }
 
     /// Whether a controller makes an equivalent object if this one is missing.
@@ -157,8 +162,8 @@ impl<'a> Judge<'a> {
         skipped: &'a SkippedChecks,
         only_missing: bool,
     ) -> Judge<'a> {
-        let (containers, providers, allocations) = Default::default();
-        Judge { selection, old, now, skipped, only_missing, containers, providers, allocations }
+        let (containers, providers, allocations, versions) = Default::default();
+        Judge { selection, old, now, skipped, only_missing, containers, providers, allocations, versions }
     }
 
     /// Fails if the whole undo must not run.
@@ -199,6 +204,13 @@ impl<'a> Judge<'a> {
             return Err(refusal(key, &why));
         }
         Ok(())
+    }
+
+    /// The value that a key will have, unless a rule is against that.
+    fn planned(&self, key: &Bytes) -> Result<Option<StoredValue>, Failure> {
+        let now = self.now.value(key)?;
+        let changes = self.selection.has(key) && (now.is_none() || !self.only_missing);
+        Ok(if changes { self.old.value(key)? } else { now }.map(|value| StoredValue::of(&value, true)))
     }
 
     /// The namespaces and definitions that the changes are in.
@@ -275,16 +287,18 @@ fn key_is_retired(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option
     let question = (subject.key.beside(subject.key.object.resource, b""), wanted);
     if !judge.providers.contains_key(&question) {
         let (prefix, wanted) = &question;
-        let (mut is_used, mut other) = (false, None);
+        let (mut is_used, mut is_empty, mut other) = (false, true, None);
         judge.now.for_each_value(prefix, &mut |kv| {
             let present = provider(&StoredValue::of(&kv.value, false));
             is_used = present == *wanted;
+            is_empty = false;
             other = other.take().or(present);
             !is_used
         })?;
         let why = match (wanted, other) {
             _ if is_used => None,
             (None, None) => None,
+            _ if is_empty && has_same_api_servers(judge, subject.key)? => None,
             (None, Some(other)) => Some(format!("it is not encrypted, but all present values are, with {other}")),
             (Some(name), _) => {
                 Some(format!("it is encrypted with {name}, which no present value of its resource uses"))
@@ -294,6 +308,21 @@ fn key_is_retired(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option
         judge.providers.insert(question.clone(), why.map(|why| format!("{why}. {advice}")));
     }
     Ok(judge.providers[&question].clone().map(Verdict::Leave))
+}
+
+/// A rotation restarts the API servers, and each process has an identity of its own in its Lease.
+fn has_same_api_servers(judge: &Judge<'_>, key: RegistryKey<'_>) -> Result<bool, Failure> {
+    let holders = |state: &State<'_>| {
+        let mut holders = Vec::new();
+        state.for_each_value(&key.beside(b"leases/kube-system", b"apiserver-"), &mut |kv| {
+            holders
+                .push(StoredValue::of(&kv.value, true).object().map(|it| it.tree()["spec"]["holderIdentity"].take()));
+            true
+        })?;
+        Ok::<_, Failure>(holders.into_iter().collect::<Option<Vec<_>>>().filter(|holders| !holders.is_empty()))
+    };
+    let now = holders(judge.now)?;
+    Ok(now.is_some() && now == holders(judge.old)?)
 }
 
 /// The API server may have given a deleted Service's port or address to another one.
@@ -313,6 +342,41 @@ fn address_is_taken(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Opti
     Ok(judge.allocations[registry].conflict(subject.key.object, wanted).map(Verdict::Leave))
 }
 
+/// One object in a version that its definition lacks keeps the API server from listing the resource.
+fn version_is_unknown(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+    let versions_of = |definition: &KubernetesObject| {
+        let tree = definition.tree();
+        let names = tree["spec"]["versions"].as_array()?.iter().filter_map(|version| version["name"].as_str());
+        Some(Vec::from_iter(names.map(str::to_owned)))
+    };
+    let Some((old, name)) = subject.old_object().zip(subject.key.definition()) else { return Ok(None) };
+    let key = subject.key.beside(DEFINITIONS, &name);
+    let (stored, known) = if subject.key.is_container() {
+        // Its objects stay as they are, unless the flags name them with it.
+        let now = subject.now.as_ref().and_then(StoredValue::object).filter(|_| !judge.selection.kubernetes.has(&key));
+        let stored = now.and_then(|now| serde_json::from_value(now.tree()["status"]["storedVersions"].take()).ok());
+        (stored.unwrap_or_default(), versions_of(old))
+    } else {
+        if !judge.versions.contains_key(&key) {
+            let definition = judge.planned(&key)?;
+            judge.versions.insert(key.clone(), definition.as_ref().and_then(StoredValue::object).and_then(versions_of));
+        }
+        (Vec::from_iter(old.api_version.rsplit('/').next().map(str::to_owned)), judge.versions[&key].clone())
+    };
+    Ok(known.and_then(|known| stored.into_iter().find(|version| !known.contains(version))).map(|version| {
+        let advice = "Add that version to the definition, or convert the object with get --decode and kubectl";
+        Verdict::Leave(format!("{} would lack the stored version {}. {advice}", shown(&key), shown(version.as_bytes())))
+    }))
+}
+
+/// The controller of EndpointSlices stops updating one whose generation has gone down. It repairs the slice by itself.
+fn is_tracked_by_generation(_: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+    let is_overwritten =
+        subject.key.object.resource == b"endpointslices" && subject.old.is_some() && !subject.returns();
+    Ok((is_overwritten && subject.is_replaceable())
+        .then(|| Verdict::Leave("its controller keeps it up to date".to_owned())))
+}
+
 /// Such a claim returns all the same. Otherwise a StatefulSet would get a new one, and start with an empty disk.
 fn volume_is_gone(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
     let is_claim = subject.key.object.resource == b"persistentvolumeclaims" && subject.returns();
@@ -320,9 +384,7 @@ fn volume_is_gone(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option
     let tree = claim.tree();
     let Some(name) = tree["spec"]["volumeName"].as_str() else { return Ok(None) };
     let key = subject.key.beside(b"persistentvolumes", name.as_bytes());
-    let now = judge.now.value(&key)?;
-    let is_planned = judge.selection.has(&key) && (now.is_none() || !judge.only_missing);
-    let volume = if is_planned { judge.old.value(&key)? } else { now }.map(|value| StoredValue::of(&value, true));
+    let volume = judge.planned(&key)?;
     let holder = volume.as_ref().and_then(StoredValue::object).map(|it| it.tree()["spec"]["claimRef"]["uid"].take());
     let why = match volume {
         None => "is gone. If the disk still exists, undo that key, too",

@@ -23,7 +23,7 @@ pub(crate) const PREFIX: Flag = flag("kubernetes-prefix", Kind::Text, "/registry
 
 const DEFAULT_REGISTRY: &[u8] = b"/registry/";
 const NAMESPACES: &[u8] = b"namespaces";
-const DEFINITIONS: &[u8] = b"apiextensions.k8s.io/customresourcedefinitions";
+pub(super) const DEFINITIONS: &[u8] = b"apiextensions.k8s.io/customresourcedefinitions";
 
 pub(crate) struct KubernetesScope {
     /// Those in which the names are looked for.
@@ -182,7 +182,8 @@ impl<'a> RegistryKey<'a> {
         if self.object.resource == NAMESPACES { Some(self.object.name) } else { self.object.namespace }
     }
 
-    fn definition(self) -> Option<Vec<u8>> {
+    /// The name of its CustomResourceDefinition.
+    pub(crate) fn definition(self) -> Option<Vec<u8>> {
         if self.object.resource == DEFINITIONS {
             return Some(self.object.name.to_vec());
         }
