@@ -126,26 +126,30 @@ fn credit(
     let [earlier, later] =
         [earlier, later].map(|it| it.and_then(StoredValue::object).map_or(Vec::new(), |it| it.managers()));
     let known = earlier.iter().map(|manager| manager.unix_seconds).max();
-    let writers = later.iter().filter(|manager| {
-        let owns_a_change = || changes.iter().any(|change| owns(manager.fields, &change.path));
-        Some(manager.unix_seconds) > known || (Some(manager.unix_seconds) == known && owns_a_change())
-    });
-    let names = BTreeSet::from_iter(writers.map(|manager| manager.name.as_str()));
+    let recent = Vec::from_iter(later.iter().filter(|manager| Some(manager.unix_seconds) >= known));
+    let mut writers = Vec::from_iter(recent.iter().filter(|manager| Some(manager.unix_seconds) > known));
+    for change in if writers.len() < recent.len() { changes } else { &[] } {
+        let depths = Vec::from_iter(recent.iter().map(|manager| owned_depth(manager.fields, &change.path)));
+        let deepest = depths.iter().flatten().max();
+        writers
+            .extend(recent.iter().zip(&depths).filter(|(_, it)| it.is_some() && it.as_ref() == deepest).map(|it| it.0));
+    }
+    let names = BTreeSet::from_iter(writers.into_iter().map(|manager| manager.name.as_str()));
     if names.is_empty() { String::new() } else { format!(" ({word} {})", Vec::from_iter(names).join(" and ")) }
 }
 
-/// Whether a manager's fields have this path, as far as its first list.
-fn owns(fields: &[u8], path: &[Step<'_>]) -> bool {
-    let mut owned = str::from_utf8(fields).unwrap_or_default();
-    for step in path {
-        let Step::Member(name) = step else { break };
-        let Some(inner) = members(owned) else { return false };
+/// How many steps of a path a manager's fields have, if they end there, or if a list follows.
+fn owned_depth(fields: &[u8], path: &[Step<'_>]) -> Option<usize> {
+    let mut owned = str::from_utf8(fields).ok()?;
+    for (depth, step) in path.iter().enumerate() {
+        let Step::Member(name) = step else { return Some(depth) };
+        let inner = members(owned)?;
         match inner.iter().find(|(Name(owned), _)| owned.strip_prefix("f:") == Some(name)) {
             Some((_, next)) => owned = next.get(),
-            None => return inner.is_empty(),
+            None => return inner.is_empty().then_some(depth),
         }
     }
-    true
+    Some(path.len())
 }
 
 impl<'a> Comparison<'a> {

@@ -69,14 +69,14 @@ fn an_object_is_decoded_as_an_api_server_prints_it() {
 #[test]
 fn a_change_names_its_fields_and_its_writer() {
     let map = |colour: &str| BuiltIn::new("v1", "ConfigMap", "a").with(entry(2, "colour", colour));
-    let (owns_colour, owns_labels) = (r#"{"f:data":{"f:colour":{}}}"#, r#"{"f:metadata":{"f:labels":{}}}"#);
+    let (owns_colour, owns_the_map) = (r#"{"f:data":{"f:colour":{}}}"#, r#"{"f:data":{}}"#);
     let long = |end| map(&format!("{}{end}", "x".repeat(200))).bytes();
     let list = |names: [&str; 2]| custom("A", "a", json!({ "list": names.map(|name| json!({ "name": name })) })).into();
     let cases: [(Vec<u8>, Vec<u8>, &str); 8] = [
         (pod("web:1").bytes(), pod("web:2").bytes(), r#"spec.containers[web].image: "web:1" → "web:2""#),
         (
             map("red").managed_by("a", 0, owns_colour).bytes(),
-            map("\u{9b}").managed_by("b", 0, owns_colour).managed_by("c", 0, owns_labels).bytes(),
+            map("\u{9b}").managed_by("b", 0, owns_colour).managed_by("c", 0, owns_the_map).bytes(),
             r#"data.colour: "red" → "\u009b" (by b)"#,
         ),
         (

@@ -125,6 +125,7 @@ const INCLUDE_DELETED: Flag =
     flag("include-deleted", Kind::Bool, "false", "if --planned-at is compacted, also restore keys deleted since then");
 
 const SHOWN_BYTES: usize = 100;
+const DELETED_SINCE: &str = "the deletion has been undone, so this may be gone on purpose; --only-missing returns it";
 
 /// One run of `undo`.
 struct Undo<'a> {
@@ -213,6 +214,12 @@ impl Undo<'_> {
         let later = self.sources.later(self.archive.as_ref(), &self.old, states::revision(client, selection)?);
         let later = LaterWrites { since: later.since.filter(|_| !found.has_diverged), ..later };
         review.complete(plan, &later, &mut stages)?;
+        if self.old.is_back && !flags.bool(ONLY_MISSING.name) && !flags.changed(SKIP.name) {
+            plan.faults.clear();
+            for position in plan.with(|fate| *fate == Fate::Written) {
+                plan.leave(position, DELETED_SINCE.to_owned(), false);
+            }
+        }
         let is_dry_run = flags.bool(DRY_RUN.name);
         let deleted = report.plan(plan, selection, is_dry_run, &mut stages)?;
         report.say(&review.remarks(is_dry_run));
@@ -303,6 +310,9 @@ impl Undo<'_> {
     fn why_nothing(&self, plan: &Plan<'_>) -> String {
         let (revision, left) = (self.old.revision, plan.with(|fate| fate.reason().is_some()));
         match left.iter().all(|position| *plan.fate(*position) == Fate::LeaseEnded) {
+            _ if left.is_empty() && self.old.is_back => {
+                "it is back already. A dependent that is still missing returns by its own key".to_owned()
+            }
             _ if left.is_empty() && self.only_missing() => format!("the keys of revision {revision} all exist"),
             _ if left.is_empty() => format!("the keys are as they were at revision {revision}"),
             true => format!("the keys that differ from revision {revision} cannot return without their leases"),

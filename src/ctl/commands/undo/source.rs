@@ -44,6 +44,8 @@ pub(super) struct Old {
     timeline: Option<u64>,
     /// Whether no moment was named, and this is the one before a deletion.
     pub is_before_deletion: bool,
+    /// Whether the object of that deletion has returned already.
+    pub is_back: bool,
 }
 
 impl Old {
@@ -91,7 +93,7 @@ impl<'a> Sources<'a> {
             (Target::Time { .. }, _) if is_snapshot => {
                 refuse("a snapshot has no times: give --to-revision, or neither flag")
             }
-            (Target::Newest, _) => Ok(Old { is_before_deletion: true, ..self.before_deletion(archive, stages)? }),
+            (Target::Newest, _) => self.before_deletion(archive, stages),
             (_, Some(archive)) if self.is_from_archive() => self.in_archive(archive, target, stages),
             (Target::Time { .. }, Some(archive)) => self.in_archive(archive, target, stages),
             (Target::Index(_), _) => refuse("--to-index needs an archive in --source"),
@@ -124,16 +126,17 @@ impl<'a> Sources<'a> {
         let own = archive.and_then(|archive| archive.of_cluster(self.cluster_id).next()).map(|it| it.timeline.number);
         let timeline = archive.and_then(|archive| archive.named).or(own);
         let asks_cluster = !self.is_from_archive() || (own.is_some() && timeline == own);
-        let in_cluster = if asks_cluster { DeletionSearch::in_cluster(self.client, key)?.found } else { None };
-        let (newest, found) = match archive.filter(|_| in_cluster.is_none()) {
+        let in_cluster =
+            if asks_cluster { DeletionSearch::in_cluster(self.client, key)? } else { DeletionSearch::default() };
+        let (newest, search) = match archive.filter(|_| in_cluster.found.is_none()) {
             Some(archive) => {
                 let newest = archive.plan(timeline, Target::Newest)?;
-                let found = DeletionSearch::in_archive(archive, &newest, key, stages)?.found;
-                (Some((archive, newest.timeline.number)), found)
+                let search = DeletionSearch::in_archive(archive, &newest, key, stages)?;
+                (Some((archive, newest.timeline.number)), search)
             }
             None => (None, in_cluster),
         };
-        let Some((revision, value)) = found else {
+        let Some((revision, value)) = search.found else {
             let (place, advice) = match archive {
                 Some(_) => ("the archive has", "--timeline, or a snapshot with --source"),
                 None => ("the history since the last compaction has", "the archive, or a snapshot, with --source"),
@@ -146,10 +149,20 @@ impl<'a> Sources<'a> {
             let text = format!("{} is {}, so {NEEDS_MOMENT}; `history` shows its writes", shown(key), value.summary());
             return Err(Failure::new(code::BAD_ARGS, text));
         }
-        match newest {
+        if let Some(earlier) = search.earlier {
+            stages.clear();
+            say_error(&format!(
+                "This is its last deletion. For the one before, give --only-missing --to-revision {earlier}."
+            ));
+        }
+        let now = State::Cluster(self.client, 0).value(key)?.map(|now| scope.read(key, &now));
+        let uids = [Some(&value), now.as_ref().filter(|now| !now.is_terminating())];
+        let [then, now] = uids.map(|it| Some(&it?.object()?.metadata.uid));
+        let old = match newest {
             Some((archive, it)) => self.rebuilt(archive, &archive.plan(Some(it), Target::Revision(revision))?, stages),
             None => self.own(archive, revision, stages),
-        }
+        };
+        Ok(Old { is_before_deletion: true, is_back: then.is_some() && then == now, ..old? })
     }
 
     /// The state that the plan was made for. `None` if it is compacted and not archived. A failure to read it is no
@@ -190,7 +203,7 @@ impl<'a> Sources<'a> {
         };
         let flags = format!("{}--to-revision {revision}", self.fallback(archive));
         let timeline = archive.and_then(|archive| self.timeline_of(archive, revision)).map(|one| one.timeline.number);
-        Ok(Old { revision, store, flags, must_be_own: true, timeline, is_before_deletion: false })
+        Ok(Old { revision, store, flags, must_be_own: true, timeline, is_before_deletion: false, is_back: false })
     }
 
     /// The flags with which a command finds this cluster's revisions after a compaction, and a blank. May be empty.
@@ -265,6 +278,7 @@ impl<'a> Sources<'a> {
             must_be_own,
             timeline: Some(timeline),
             is_before_deletion: false,
+            is_back: false,
         })
     }
 
@@ -286,6 +300,14 @@ impl<'a> Sources<'a> {
             self.check_foreign("by its members, the snapshot is of another cluster", false)?;
         }
         let flags = format!("--source {} {}--to-revision {revision}", word(&absolute(from)), self.fallback(archive));
-        Ok(Old { revision, store: Some(store), flags, must_be_own: false, timeline: None, is_before_deletion: false })
+        Ok(Old {
+            revision,
+            store: Some(store),
+            flags,
+            must_be_own: false,
+            timeline: None,
+            is_before_deletion: false,
+            is_back: false,
+        })
     }
 }

@@ -263,6 +263,19 @@ fn plans_have_what_goes_with_an_object_and_spare_a_tracked_endpoint_slice() {
 }
 
 #[test]
+fn a_repeated_undo_does_not_return_what_has_been_deleted_since() {
+    let registry = Registry::new();
+    let (keys, undo) = (["namespaces/shop", "configmaps/shop/a"], "undo --kubernetes-namespace shop --yes");
+    registry.put(keys[1], config_map("a", "red").bytes());
+    registry.delete(&keys);
+    registry.ctl.ok(undo);
+    registry.delete(&keys[1..]);
+    registry.ctl.fails(undo, "may be gone on purpose");
+    assert!(!registry.has(keys[1]));
+    assert!(registry.ctl.ok(&format!("{undo} --only-missing --dry-run")).contains("Plan: write 1 keys"));
+}
+
+#[test]
 fn the_last_secret_returns_unless_an_api_server_has_restarted() {
     let registry = Registry::new();
     let start = |holder| {

@@ -33,6 +33,8 @@ pub(crate) struct DeletionSearch {
     intact: Option<StoredValue>,
     /// The revision before the last deletion began, and the value then.
     pub found: Option<(i64, StoredValue)>,
+    /// The revision before an earlier deletion.
+    pub earlier: Option<i64>,
 }
 
 /// The writes of a cluster after some revision.
@@ -87,7 +89,7 @@ impl DeletionSearch {
         let value = (!written.is_deletion).then(|| StoredValue::of(&written.kv.value, true));
         let before = std::mem::replace(&mut self.intact, value.filter(|value| !value.is_terminating()));
         if let (Some(before), None) = (before, &self.intact) {
-            self.found = Some((written.kv.mod_revision - 1, before));
+            self.earlier = self.found.replace((written.kv.mod_revision - 1, before)).map(|(revision, _)| revision);
         }
         true
     }

@@ -144,7 +144,7 @@ impl<'a> PlanReview<'a> {
                     .take(if is_dry_run { usize::MAX } else { SHOWN_KEYS })
                     .map(|key| format!("? {}\n", shown(key))),
             );
-            let advice = "If an object that returns has owned one, undo that key first";
+            let advice = "If an object that returns has owned one, undo that key next";
             text += &format!("Encrypted keys that were deleted since, and do not return: {}. {advice}.\n", keys.len());
         }
         if is_dry_run && self.registries.values().any(|changes| changes.needs_restart) {
@@ -208,9 +208,10 @@ impl<'a> PlanReview<'a> {
     ) -> Result<(), Failure> {
         plan.set_replaceable(position, subject.is_replaceable());
         if self.judge.only_missing && subject.is_recreated {
-            // What was in a container can return into its successor.
+            // What was in a container can return into its successor. But labels hold policies.
+            let labels = |it: &Option<StoredValue>| Some(it.as_ref()?.object()?.tree()["metadata"]["labels"].take());
             let why = "a new object has its name; --to-revision replaces that".to_owned();
-            plan.leave(position, why, subject.key.is_container());
+            plan.leave(position, why, subject.key.is_container() && labels(&subject.old) == labels(&subject.now));
         }
         match if plan.writes(position) { self.judge.verdict(subject)? } else { None } {
             Some(Verdict::Leave(why)) => plan.leave(position, why, false),

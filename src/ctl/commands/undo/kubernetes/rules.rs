@@ -142,8 +142,8 @@ impl<'a> Subject<'a> {
         let object = self.old.iter().chain(&self.now).find_map(StoredValue::object);
         match (self.key.object.resource, self.key.object.name) {
             (b"pods" | b"endpointslices", _) => object.is_some_and(|it| !it.metadata.owner_references.is_empty()),
-            (b"serviceaccounts", b"default") | (b"configmaps", b"kube-root-ca.crt") => true,
-            (b"events", _) => true,
+            (b"serviceaccounts", b"default") => object.is_some_and(|it| it.tree()["imagePullSecrets"].is_null()),
+            (b"configmaps", b"kube-root-ca.crt") | (b"events", _) => true,
             // Those of a Service without a selector are written by hand, and name no pods.
             (b"services/endpoints", _) => object.is_some_and(|it| {
                 let labels = &it.tree()["metadata"];
@@ -385,11 +385,14 @@ fn volume_is_gone(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option
     let Some(name) = tree["spec"]["volumeName"].as_str() else { return Ok(None) };
     let key = subject.key.beside(b"persistentvolumes", name.as_bytes());
     let volume = judge.planned(&key)?;
-    let holder = volume.as_ref().and_then(StoredValue::object).map(|it| it.tree()["spec"]["claimRef"]["uid"].take());
+    let tree = volume.as_ref().and_then(StoredValue::object).map(KubernetesObject::tree).unwrap_or_default();
+    let (spec, is_released) = (&tree["spec"], tree["status"]["phase"] == "Released");
     let why = match volume {
         None => "is gone. If the disk still exists, undo that key, too",
-        Some(volume) if volume.is_terminating() => "is being deleted",
-        Some(_) if holder.is_some_and(|uid| uid.as_str().is_some_and(|uid| uid != claim.metadata.uid)) => {
+        Some(it) if it.is_terminating() || (is_released && spec["persistentVolumeReclaimPolicy"] == "Delete") => {
+            "is being deleted. To save the disk, set the volume's policy to Retain at once"
+        }
+        Some(_) if spec["claimRef"]["uid"].as_str().is_some_and(|uid| uid != claim.metadata.uid) => {
             "is bound to another claim"
         }
         Some(_) => return Ok(None),
