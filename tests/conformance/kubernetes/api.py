@@ -26,6 +26,17 @@ class Api:
         self.of_thread = threading.local()
 
     def __call__(self, method: str, path: str, body: object = None) -> dict:
+        # kube-apiserver answers with 429 while it fills a cache.
+        for _ in range(30):
+            try:
+                return self.request(method, path, body)
+            except ApiError as error:
+                if error.status != 429:
+                    raise
+            time.sleep(1)
+        return self.request(method, path, body)
+
+    def request(self, method: str, path: str, body: object) -> dict:
         # kube-apiserver closes a connection that has been idle for 90 s.
         if time.monotonic() > getattr(self.of_thread, "reconnect_at", 0):
             self.of_thread.connection = self.connect()

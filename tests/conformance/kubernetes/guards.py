@@ -25,29 +25,21 @@ def undo_does_no_harm(checks: Checks, new_cluster: Callable[..., Cluster], _opti
 
 
 def the_last_secret_returns(checks: Checks, cluster: Cluster) -> None:
-    """Without a present Secret, the store does not show which key is in use. A new key needs a restart, though."""
-    def check(what: str) -> None:
-        done = undo(cluster, shop, NAMESPACE)
-        found = faults([shop], before)
-        checks(what, done.returncode == 0 and not found, f"{found} {report(done)}")
-
+    """Without a present Secret, the store does not show which key is in use. Nor does it show the restart that a new
+    key needs: kube-apiserver renews its old Lease."""
     shop = Shop(cluster.api, "first")
     shop.add_secret("token")
     must_work([shop])
     before = Survey([shop])
     delete(cluster, {shop: NAMESPACE})
     cluster.stop_controllers()
-    check("the cluster's only Secret returns")
-    cluster.start_controllers()
-
-    delete(cluster, {shop: NAMESPACE})
-    cluster.stop_controllers()
     cluster.restart_apiserver()
     done = undo(cluster, shop, NAMESPACE)
-    checks("after a restart of kube-apiserver, it stays away", is_left_alone(done, "/registry/secrets/first/token"),
-           report(done))
+    checks("the cluster's only Secret stays away", is_left_alone(done, "/registry/secrets/first/token"), report(done))
     cluster.must_kubectl("create", "secret", "generic", "probe")
-    check("beside a new Secret, the same command returns it")
+    done = undo(cluster, shop, NAMESPACE, "--only-missing")
+    found = faults([shop], before)
+    checks("beside a new Secret, it returns", done.returncode == 0 and not found, f"{found} {report(done)}")
     cluster.start_controllers()
 
 
