@@ -276,18 +276,13 @@ fn a_repeated_undo_does_not_return_what_has_been_deleted_since() {
 }
 
 #[test]
-fn the_last_secret_returns_unless_an_api_server_has_restarted() {
+fn the_last_secret_returns_once_another_one_shows_the_key() {
     let registry = Registry::new();
-    let start = |holder| {
-        let lease = BuiltIn::new("coordination.k8s.io/v1", "Lease", "a").with(field(2, field(1, holder)));
-        registry.put("leases/kube-system/apiserver-a", lease.bytes())
-    };
-    start("first");
     registry.put("secrets/shop/a", encrypted("key1"));
     registry.delete(&["secrets/shop/a"]);
-    assert!(registry.ctl.ok("undo /registry/secrets/shop/a --dry-run").contains("Plan: write 1 keys"));
-    start("second");
-    registry.ctl.fails("undo /registry/secrets/shop/a --yes", "which no present value");
+    registry.ctl.fails("undo /registry/secrets/shop/a --yes", "Create any such object");
+    registry.put("secrets/shop/b", encrypted("key1"));
+    assert!(registry.ctl.ok("undo /registry/secrets/shop/a --only-missing --dry-run").contains("Plan: write 1 keys"));
 }
 
 #[test]

@@ -298,31 +298,19 @@ fn key_is_retired(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option
         let why = match (wanted, other) {
             _ if is_used => None,
             (None, None) => None,
-            _ if is_empty && has_same_api_servers(judge, subject.key)? => None,
+            (Some(name), _) if is_empty => Some(format!(
+                "it is encrypted with {name}, and no present value of its resource shows which key is in use. Create \
+                 any such object, and repeat the command with --only-missing"
+            )),
             (None, Some(other)) => Some(format!("it is not encrypted, but all present values are, with {other}")),
             (Some(name), _) => {
                 Some(format!("it is encrypted with {name}, which no present value of its resource uses"))
             }
         };
-        let advice = "An API server that cannot read it fails. Check the EncryptionConfiguration of each one";
+        let advice = "An API server whose EncryptionConfiguration cannot read it fails";
         judge.providers.insert(question.clone(), why.map(|why| format!("{why}. {advice}")));
     }
     Ok(judge.providers[&question].clone().map(Verdict::Leave))
-}
-
-/// A rotation restarts the API servers, and each process has an identity of its own in its Lease.
-fn has_same_api_servers(judge: &Judge<'_>, key: RegistryKey<'_>) -> Result<bool, Failure> {
-    let holders = |state: &State<'_>| {
-        let mut holders = Vec::new();
-        state.for_each_value(&key.beside(b"leases/kube-system", b"apiserver-"), &mut |kv| {
-            holders
-                .push(StoredValue::of(&kv.value, true).object().map(|it| it.tree()["spec"]["holderIdentity"].take()));
-            true
-        })?;
-        Ok::<_, Failure>(holders.into_iter().collect::<Option<Vec<_>>>().filter(|holders| !holders.is_empty()))
-    };
-    let now = holders(judge.now)?;
-    Ok(now.is_some() && now == holders(judge.old)?)
 }
 
 /// The API server may have given a deleted Service's port or address to another one.
