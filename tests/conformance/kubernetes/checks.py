@@ -106,6 +106,9 @@ def run_without_controllers(checks, options):
     nothing_is_lost(checks, kubectl, member, watch, folder)
     health_checks_are_green(checks, kubectl)
     leases_are_kept(checks, store)
+    watch.end()
+    for pod in [apiserver, member]:
+        pod.end(signal.SIGKILL)
 
 
 class Checks:

@@ -10,10 +10,11 @@ import pathlib
 import re
 import signal
 import subprocess
+import time
 from collections.abc import Callable
 
 from cluster import Cluster
-from control_plane import Broken
+from control_plane import Broken, run
 from failover import SETTLE_SECONDS, leader, restart
 
 KILL_SECONDS = 20
@@ -21,59 +22,73 @@ ATTEMPTS = 4
 PROCESSES = 10
 # One test waits for two compactions, which are five minutes apart by default.
 FLAGS = ["--etcd-compaction-interval=1m"]
+# These tests panic if a kill hides the success of a write. ginkgo then writes no report, so they run apart.
+PANICKING = "API chunking"
 
 
 def conformance_tests_pass(checks: Callable[..., None], new_cluster: Callable[..., Cluster], options) -> None:
-    lines = pathlib.Path(__file__).with_suffix(".txt").read_text().splitlines()
-    wanted = options.focus or "|".join(line for line in lines if line and line[0] not in "#!")
-    selection = [rf"--focus=({wanted}).*\[Conformance\]", *(f"--skip={line[1:]}" for line in lines if line[:1] == "!")]
-    servers = {"lockstep": options.server, "etcd": options.etcd}
-    selected: set[str] = set()
+    selected = unsettled = select(options.test_programs, options.focus, options.logs / "e2e-selected.json")
+    servers = {"Lockstep": options.server, "etcd": options.etcd}
     passed: dict[str, set[str]] = {side: set() for side in servers}
     for attempt in range(1, ATTEMPTS + 1):
         for side, server in servers.items():
-            with new_cluster(f"e2e-{side}-{attempt}", server, flags=FLAGS) as cluster:
-                results, kills = run_tests(cluster, options.test_programs, selection)
-            selected |= results.keys()
-            passed[side] |= {name for name, has_passed in results.items() if has_passed}
-            checks(f"attempt {attempt} on {side}: {sum(results.values())} of {len(results)} tests pass, "
-                   f"while the leader is killed {kills} times", results, "no test is selected")
-        unsettled = selected - (passed["lockstep"] & passed["etcd"])
+            with new_cluster(f"e2e-{side.lower()}-{attempt}", server, flags=FLAGS) as cluster:
+                now_passed, kills = run_tests(cluster, options.test_programs, unsettled)
+            passed[side] |= now_passed
+            print(f"attempt {attempt} on {side}: {len(now_passed)} of {len(unsettled)} tests pass, while the leader is "
+                  f"killed {kills} times", *sorted(unsettled - now_passed), sep="\n    not: ", flush=True)
+        unsettled = selected - (passed["Lockstep"] & passed["etcd"])
         if not unsettled:
             break
-        selection = [f"--focus={re.escape(name)}".replace("\\ ", " ") for name in unsettled]
 
-    failed = passed["etcd"] - passed["lockstep"]
+    failed = passed["etcd"] - passed["Lockstep"]
     checks(f"the {len(passed['etcd'])} tests that pass on etcd pass on Lockstep", not failed, "\n".join(failed))
-    failed = selected - passed["etcd"] - passed["lockstep"]
+    failed = selected - passed["etcd"] - passed["Lockstep"]
     checks("no test fails on both, as one would that needs a container", not failed, "\n".join(failed))
 
 
-def run_tests(cluster: Cluster, programs: pathlib.Path, selection: list[str]) -> tuple[dict[str, bool], int]:
-    """Returns whether each test has passed, and the number of kills."""
-    report, log = (cluster.logs / f"{cluster.folder.name}.{suffix}" for suffix in ["json", "log"])
-    report.unlink(missing_ok=True)
-    command = [programs / "ginkgo", f"--procs={PROCESSES}", "--no-color", "--silence-skips", "--timeout=30m",
-               f"--output-dir={report.parent}", f"--json-report={report.name}", *selection, programs / "e2e.test", "--",
-               f"--kubeconfig={cluster.files.kubeconfig}", f"--kubectl-path={cluster.kubernetes}/kubectl",
-               # Otherwise a failed test would ask the kubelets for their logs.
-               "--dump-logs-on-failure=false"]
+def select(programs: pathlib.Path, focus: str, report: pathlib.Path) -> set[str]:
+    lines = pathlib.Path(__file__).with_suffix(".txt").read_text().splitlines()
+    wanted = focus or "|".join(line for line in lines if line and line[0] not in "#!")
+    skips = [f"--skip={line[1:]}" for line in lines if line.startswith("!")]
+    run(ginkgo(programs, report, "--dry-run", rf"--focus=({wanted}).*\[Conformance\]", *skips))
+    if not (names := passed_in(report)):
+        raise Broken("no test is selected")
+    return names
+
+
+def run_tests(cluster: Cluster, programs: pathlib.Path, names: set[str]) -> tuple[set[str], int]:
+    """Returns the tests that have passed, and the number of kills."""
+    apart = {name for name in names if PANICKING in name}
+    processes = {}
+    for label, group in [("tests", names - apart), ("apart", apart)]:
+        if group:
+            report = cluster.logs / f"{cluster.folder.name}-{label}.json"
+            focus = [f"--focus={re.escape(name)}".replace("\\ ", " ") for name in group]
+            command = ginkgo(programs, report, f"--procs={min(PROCESSES, len(group))}", *focus)
+            # Without the last flag, a failed test would ask the kubelets for their logs.
+            command += [f"--kubeconfig={cluster.files.kubeconfig}", f"--kubectl-path={cluster.kubernetes}/kubectl",
+                        "--dump-logs-on-failure=false"]
+            with open(report.with_suffix(".log"), "wb") as log:
+                processes[report] = subprocess.Popen(command, stdout=log, stderr=log, env=cluster.env)
     kills = 0
-    with open(log, "wb") as out:
-        ginkgo = subprocess.Popen(command, stdout=out, stderr=out, env=cluster.env)
-    while not ends_within(ginkgo, KILL_SECONDS - SETTLE_SECONDS):
+    # The first kill comes soon, so that a repetition of a few short tests has one, too.
+    time.sleep(SETTLE_SECONDS)
+    while any(process.poll() is None for process in processes.values()):
+        next_kill_at = time.monotonic() + KILL_SECONDS
         restart(leader(cluster.members), signal.SIGKILL, cluster.members)
         kills += 1
-    if not report.exists():
-        raise Broken(f"ginkgo has written no report: see {log}")
-    return {" ".join([*test["ContainerHierarchyTexts"], test["LeafNodeText"]]): test["State"] == "passed"
-            for test in json.loads(report.read_text())[0]["SpecReports"]
-            if test["LeafNodeType"] == "It" and test["NumAttempts"]}, kills
+        time.sleep(max(0, next_kill_at - time.monotonic()))
+    return {name for report in processes for name in passed_in(report)}, kills
 
 
-def ends_within(process: subprocess.Popen, seconds: float) -> bool:
-    try:
-        process.wait(seconds)
-    except subprocess.TimeoutExpired:
-        return False
-    return True
+def ginkgo(programs: pathlib.Path, report: pathlib.Path, *flags: str) -> list:
+    report.unlink(missing_ok=True)
+    return [programs / "ginkgo", "--no-color", "--silence-skips", "--timeout=30m", f"--output-dir={report.parent}",
+            f"--json-report={report.name}", *flags, programs / "e2e.test", "--"]
+
+
+def passed_in(report: pathlib.Path) -> set[str]:
+    tests = (json.loads(report.read_text())[0]["SpecReports"] if report.exists() else None) or []
+    return {" ".join([*test["ContainerHierarchyTexts"], test["LeafNodeText"]]) for test in tests
+            if (test["LeafNodeType"], test["State"]) == ("It", "passed")}

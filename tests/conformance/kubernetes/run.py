@@ -19,7 +19,7 @@ These parts add the controller manager, the scheduler, encrypted Secrets and imi
     --only shell      checks nothing, but runs a shell, or the command after `--`, with KUBECONFIG and ETCDCTL_* set
 
 micromamba installs the programs of Kubernetes from conda-forge. Go builds those of `--release`, which a run without
-`--only` uses for the parts without controllers, and Kubernetes' own tests. Each build takes about ten minutes. All are
+`--only` uses for the parts without controllers, and Kubernetes' own tests. Each build takes up to 15 minutes. All are
 kept in LOCKSTEP_ORACLES, by default ~/.cache/lockstep-oracles. `--server` may also be a real etcd, to compare.
 
 Everything runs in namespaces of its own. The only network interface there is the loopback device, so the fixed ports
