@@ -19,6 +19,8 @@ use super::value::{KubernetesObject, StoredValue};
 
 /// Below this depth, a part is compared as a whole.
 const MAX_DEPTH: usize = 32;
+/// Of a larger new object, a list shows only the kind. Its first fields would say little.
+const SMALL_OBJECT_BYTES: usize = 1_024;
 const SHOWN_VALUE_BYTES: usize = 100;
 /// So many equal bytes are shown before the difference in a long value.
 const CONTEXT_BYTES: usize = 20;
@@ -85,6 +87,9 @@ fn describe(
     ending: impl FnOnce(&[FieldChange<'_>]) -> String,
 ) -> Option<String> {
     let Some(object) = new.object() else { return new.is_opaque().then(|| new.summary()) };
+    if old.is_none() && detail == ChangeDetail::List && object.stored_bytes() > SMALL_OBJECT_BYTES {
+        return Some(for_terminal(format!("{}, {} bytes{}", new.summary(), object.stored_bytes(), ending(&[]))));
+    }
     let texts =
         |old: &KubernetesObject| Some((old.json_beside(Some(object)).ok()?, object.json_beside(Some(old)).ok()?));
     let (old_json, new_json) = match old.and_then(StoredValue::object).and_then(texts) {
@@ -129,7 +134,7 @@ fn credit(
     let recent = Vec::from_iter(later.iter().filter(|manager| Some(manager.unix_seconds) >= known));
     let mut writers = Vec::from_iter(recent.iter().filter(|manager| Some(manager.unix_seconds) > known));
     for change in if writers.len() < recent.len() { changes } else { &[] } {
-        let depths = Vec::from_iter(recent.iter().map(|manager| owned_depth(manager.fields, &change.path)));
+        let depths = Vec::from_iter(recent.iter().map(|manager| owned_depth(&manager.fields, &change.path)));
         let deepest = depths.iter().flatten().max();
         writers
             .extend(recent.iter().zip(&depths).filter(|(_, it)| it.is_some() && it.as_ref() == deepest).map(|it| it.0));

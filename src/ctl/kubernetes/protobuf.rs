@@ -3,12 +3,13 @@
 //! Fields that the API server would print as `null` are absent. A field that the schema lacks is printed as
 //! `unknownFieldN`, with its protobuf encoding in base64, so `kubectl` rejects the object instead of dropping the field.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::io::Write;
 
 use jiff::Timestamp;
 use lockstep_host::golang::base64;
-use prost::encoding::{WireType, decode_key, decode_varint};
+use prost::encoding::decode_varint;
 use serde::de::IgnoredAny;
 
 use super::schema::{FieldShape, FieldType, MessageType, OBJECT_META, ValueType};
@@ -36,6 +37,14 @@ pub(super) enum WireValue<'a> {
     Fixed,
 }
 
+/// The occurrences of one field that follow each other.
+struct RepeatedField<'a> {
+    number: u32,
+    all: WireFields<'a>,
+    /// This one counts if the field is no list or map.
+    last: WireValue<'a>,
+}
+
 #[derive(Default)]
 pub(super) struct JsonWriter {
     pub text: Vec<u8>,
@@ -46,19 +55,21 @@ pub(super) struct JsonWriter {
 }
 
 impl<'a> WireFields<'a> {
+    #[inline(always)]
     pub(super) fn read(&mut self) -> Result<Option<(u32, WireValue<'a>)>> {
         if self.0.is_empty() {
             return Ok(None);
         }
-        let (number, wire_type) = decode_key(&mut self.0).map_err(|_| MalformedProtobuf)?;
-        let value = match wire_type {
-            WireType::Varint => WireValue::Varint(self.varint()?),
-            WireType::LengthDelimited => WireValue::Delimited(self.varint().and_then(|length| self.take(length))?),
-            WireType::ThirtyTwoBit => self.take(4).map(|_| WireValue::Fixed)?,
-            WireType::SixtyFourBit => self.take(8).map(|_| WireValue::Fixed)?,
-            WireType::StartGroup | WireType::EndGroup => return Err(MalformedProtobuf),
+        // A key has the field's number above three bits for its wire type.
+        let key = u32::try_from(self.varint()?).map_err(|_| MalformedProtobuf)?;
+        let value = match key & 7 {
+            0 => WireValue::Varint(self.varint()?),
+            1 => self.take(8).map(|_| WireValue::Fixed)?,
+            2 => WireValue::Delimited(self.varint().and_then(|length| self.take(length))?),
+            5 => self.take(4).map(|_| WireValue::Fixed)?,
+            _ => return Err(MalformedProtobuf),
         };
-        Ok(Some((number, value)))
+        Ok(Some((key >> 3, value)))
     }
 
     /// The bytes of a field, which are empty if it is absent.
@@ -79,30 +90,38 @@ impl<'a> WireFields<'a> {
     }
 
     /// Reads the next field with its repetitions.
-    fn read_repeated(&mut self) -> Result<Option<(u32, WireFields<'a>)>> {
-        let all = self.0;
-        let Some((number, _)) = self.read()? else { return Ok(None) };
+    #[inline(always)]
+    fn read_repeated(&mut self) -> Result<Option<RepeatedField<'a>>> {
+        let start = self.0;
+        let Some((number, mut last)) = self.read()? else { return Ok(None) };
         while self.next_number() == Some(number) {
-            self.read()?;
+            last = self.read()?.ok_or(MalformedProtobuf)?.1;
         }
-        Ok(Some((number, WireFields(&all[..all.len() - self.0.len()]))))
+        Ok(Some(RepeatedField { number, all: WireFields(&start[..start.len() - self.0.len()]), last }))
     }
 
     /// Skips to a field, and reads it with its repetitions. An API server writes fields in the order of their numbers.
     fn seek(&mut self, wanted: u32) -> Result<WireFields<'a>> {
         while self.next_number().is_some_and(|number| number <= wanted) {
-            if let Some((_, repeated)) = self.read_repeated()?.filter(|(number, _)| *number == wanted) {
-                return Ok(repeated);
+            if let Some(field) = self.read_repeated()?.filter(|field| field.number == wanted) {
+                return Ok(field.all);
             }
         }
         Ok(WireFields::default())
     }
 
+    #[inline(always)]
     fn next_number(mut self) -> Option<u32> {
-        if self.0.is_empty() { None } else { decode_key(&mut self.0).ok().map(|(number, _)| number) }
+        if self.0.is_empty() { None } else { self.varint().ok().map(|key| (key >> 3) as u32) }
     }
 
+    /// Most have one byte.
+    #[inline(always)]
     fn varint(&mut self) -> Result<u64> {
+        if let [byte @ ..0x80, rest @ ..] = self.0 {
+            self.0 = rest;
+            return Ok(u64::from(*byte));
+        }
         decode_varint(&mut self.0).map_err(|_| MalformedProtobuf)
     }
 
@@ -146,16 +165,17 @@ impl JsonWriter {
         if self.depth > MAX_DEPTH {
             return Err(MalformedProtobuf);
         }
-        while let Some((number, repeated)) = fields.read_repeated()? {
-            let theirs = other.seek(number)?;
+        while let Some(repeated) = fields.read_repeated()? {
+            let number = repeated.number;
+            let theirs = if other.0.is_empty() { other } else { other.seek(number)? };
             let is_omitted = self.omits_managed_fields && number == MANAGED_FIELDS && message.name == OBJECT_META;
             match message.field(number) {
-                _ if repeated == theirs || is_omitted => {}
-                Some(field) => self.member(field, number, repeated, theirs)?,
+                _ if repeated.all == theirs || is_omitted => {}
+                Some(field) => self.member(field, repeated, theirs)?,
                 None => {
                     self.unknown.insert(format!("field {number} of {}", message.name));
                     self.name(&format!("unknownField{number}"));
-                    self.string(base64(repeated.0).as_bytes());
+                    self.string(base64(repeated.all.0).as_bytes());
                 }
             }
         }
@@ -163,9 +183,9 @@ impl JsonWriter {
         Ok(())
     }
 
-    fn member(&mut self, field: FieldType, number: u32, mut all: WireFields<'_>, theirs: WireFields<'_>) -> Result<()> {
+    fn member(&mut self, field: FieldType, repeated: RepeatedField<'_>, theirs: WireFields<'_>) -> Result<()> {
+        let RepeatedField { number, mut all, last: value } = repeated;
         if let FieldShape::Single | FieldShape::OmittedIfEmpty = field.shape {
-            let value = all.last(number)?.ok_or(MalformedProtobuf)?;
             let is_null = matches!(field.value, ValueType::Time | ValueType::MicroTime | ValueType::Json);
             if value.is_empty() && (is_null || field.shape == FieldShape::OmittedIfEmpty) {
                 return Ok(());
@@ -253,7 +273,8 @@ impl JsonWriter {
 
     /// Invalid UTF-8 is replaced, as the API server does.
     fn string(&mut self, bytes: &[u8]) {
-        serde_json::to_writer(&mut self.text, &String::from_utf8_lossy(bytes)).expect("a vector takes everything");
+        let text = str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed);
+        serde_json::to_writer(&mut self.text, &text).expect("a vector takes everything");
     }
 
     fn print(&mut self, text: std::fmt::Arguments<'_>) {

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use flate2::bufread::DeflateDecoder;
 use lockstep_host::golang::printable;
 use prost::Message;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::protobuf::{JsonWriter, MANAGED_FIELDS, MalformedProtobuf, WireFields};
@@ -50,16 +50,16 @@ pub struct KubernetesObject {
     pub metadata: ObjectMetadata,
     is_protobuf: bool,
     body: Bytes,
+    /// Empty for protobuf, in which they are cheap to find when they are needed.
+    json_managers: Vec<FieldManager>,
 }
 
 /// The parts of `ObjectMeta` that decide what controllers do with an object.
-#[derive(Clone, Deserialize, Message)]
-#[serde(default, rename_all = "camelCase")]
+#[derive(Clone, Message)]
 pub struct ObjectMetadata {
     #[prost(string, tag = "5")]
     pub uid: String,
     #[prost(bytes = "vec", optional, tag = "9")]
-    #[serde(deserialize_with = "text_as_bytes")]
     deletion_timestamp: Option<Vec<u8>>,
     #[prost(message, repeated, tag = "13")]
     pub owner_references: Vec<OwnerReference>,
@@ -80,12 +80,13 @@ pub struct OwnerReference {
 }
 
 /// An entry of `managedFields`.
-pub(super) struct FieldManager<'a> {
+#[derive(Clone, Debug)]
+pub(super) struct FieldManager {
     pub name: String,
     /// When it has last set a field.
     pub unix_seconds: i64,
     /// The fields that it owns, as JSON.
-    pub fields: &'a [u8],
+    pub fields: Bytes,
 }
 
 /// An object as JSON.
@@ -97,16 +98,22 @@ pub struct ObjectJson {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct JsonHead<M> {
+struct JsonHead<'a> {
     api_version: String,
     kind: String,
-    metadata: M,
+    #[serde(borrow)]
+    metadata: JsonMetadata<'a>,
 }
 
-#[derive(Deserialize)]
-struct JsonManagers<'a> {
-    #[serde(borrow, rename = "managedFields")]
-    entries: Vec<JsonManager<'a>>,
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct JsonMetadata<'a> {
+    uid: String,
+    deletion_timestamp: Option<String>,
+    owner_references: Vec<OwnerReference>,
+    finalizers: Vec<String>,
+    #[serde(borrow)]
+    managed_fields: Vec<JsonManager<'a>>,
 }
 
 #[derive(Deserialize)]
@@ -169,12 +176,9 @@ impl StoredValue {
         if is_in_registry && value.starts_with(CBOR) {
             return StoredValue::Unreadable("in CBOR");
         }
-        let text = Some(value).filter(|_| is_in_registry && value.starts_with(b"{"));
-        let head = text.and_then(|text| serde_json::from_str(str::from_utf8(text).ok()?).ok());
-        head.map_or(StoredValue::Foreign, |JsonHead { api_version, kind, metadata }| {
-            let body = value.clone();
-            StoredValue::Object(Box::new(KubernetesObject { api_version, kind, metadata, is_protobuf: false, body }))
-        })
+        let object =
+            Some(value).filter(|_| is_in_registry && value.starts_with(b"{")).and_then(KubernetesObject::from_json);
+        object.map_or(StoredValue::Foreign, |object| StoredValue::Object(Box::new(object)))
     }
 }
 
@@ -202,17 +206,12 @@ impl KubernetesObject {
         self.write_json(writer, other.filter(is_alike).map_or(&[], |other| &other.body))
     }
 
-    pub(super) fn managers(&self) -> Vec<FieldManager<'_>> {
-        if self.is_protobuf {
-            return managers_in_protobuf(&self.body).unwrap_or_default();
-        }
-        let head = serde_json::from_slice::<JsonHead<JsonManagers>>(&self.body);
-        let entries = head.map(|head| head.metadata.entries).unwrap_or_default().into_iter();
-        Vec::from_iter(entries.map(|JsonManager { manager, time, fields }| FieldManager {
-            name: manager,
-            unix_seconds: time.and_then(|time| time.parse().ok()).map_or(0, jiff::Timestamp::as_second),
-            fields: fields.map_or(&[], |fields| fields.get().as_bytes()),
-        }))
+    pub(super) fn stored_bytes(&self) -> usize {
+        self.body.len()
+    }
+
+    pub(super) fn managers(&self) -> Vec<FieldManager> {
+        if self.is_protobuf { managers_in_protobuf(&self.body).unwrap_or_default() } else { self.json_managers.clone() }
     }
 
     fn write_json(&self, mut writer: JsonWriter, other: &[u8]) -> Result<ObjectJson, &'static str> {
@@ -225,6 +224,25 @@ impl KubernetesObject {
         Ok(ObjectJson { text: writer.text.into(), unknown: writer.unknown })
     }
 
+    fn from_json(value: &Bytes) -> Option<KubernetesObject> {
+        let JsonHead { api_version, kind, metadata } = serde_json::from_str(str::from_utf8(value).ok()?).ok()?;
+        let JsonMetadata { uid, deletion_timestamp, owner_references, finalizers, managed_fields } = metadata;
+        let json_managers = managed_fields.into_iter().map(|JsonManager { manager, time, fields }| FieldManager {
+            name: manager,
+            unix_seconds: time.and_then(|time| time.parse().ok()).map_or(0, jiff::Timestamp::as_second),
+            fields: fields.map(|fields| value.slice_ref(fields.get().as_bytes())).unwrap_or_default(),
+        });
+        let deletion_timestamp = deletion_timestamp.map(String::into_bytes);
+        Some(KubernetesObject {
+            api_version,
+            kind,
+            metadata: ObjectMetadata { uid, deletion_timestamp, owner_references, finalizers },
+            is_protobuf: false,
+            body: value.clone(),
+            json_managers: json_managers.collect(),
+        })
+    }
+
     fn from_protobuf(value: &Bytes) -> Result<KubernetesObject, MalformedProtobuf> {
         let envelope = WireFields(&value[PROTOBUF.len()..]);
         let types = WireFields(envelope.bytes(1)?);
@@ -235,11 +253,12 @@ impl KubernetesObject {
             metadata: ObjectMetadata::decode(WireFields(body).bytes(1)?).map_err(|_| MalformedProtobuf)?,
             is_protobuf: true,
             body: value.slice_ref(body),
+            json_managers: Vec::new(),
         })
     }
 }
 
-fn managers_in_protobuf(body: &[u8]) -> Result<Vec<FieldManager<'_>>, MalformedProtobuf> {
+fn managers_in_protobuf(body: &Bytes) -> Result<Vec<FieldManager>, MalformedProtobuf> {
     let mut metadata = WireFields(WireFields(body).bytes(1)?);
     let mut managers = Vec::new();
     while let Some((number, value)) = metadata.read()? {
@@ -248,7 +267,7 @@ fn managers_in_protobuf(body: &[u8]) -> Result<Vec<FieldManager<'_>>, MalformedP
             managers.push(FieldManager {
                 name: String::from_utf8_lossy(entry.bytes(1)?).into_owned(),
                 unix_seconds: WireFields(entry.bytes(4)?).int(1)?,
-                fields: WireFields(entry.bytes(7)?).bytes(1)?,
+                fields: body.slice_ref(WireFields(entry.bytes(7)?).bytes(1)?),
             });
         }
     }
@@ -272,8 +291,4 @@ fn inflate(frame: &Bytes) -> Option<Bytes> {
         }
         _ => None,
     }
-}
-
-fn text_as_bytes<'de, D: Deserializer<'de>>(json: D) -> Result<Option<Vec<u8>>, D::Error> {
-    Ok(Option::<String>::deserialize(json)?.map(String::into_bytes))
 }

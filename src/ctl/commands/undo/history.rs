@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use lockstep_core::member::archive::catalog::Target;
-use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{Read, Revision};
+use lockstep_core::mvcc::{View, folders};
 use lockstep_host::golang::base64;
 use lockstep_host::text::time;
 use lockstep_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
@@ -115,7 +115,12 @@ fn in_cluster(client: Client, flags: &Flags, selection: &Selection, list: &mut L
     let until = span::revision(&client, flags, "to", newest)?.unwrap_or(newest.max(since));
     span::check_order(since, until)?;
     let mut feeds = Vec::from_iter(selection.ranges().into_iter().map(|(key, end)| Feed {
-        request: WatchCreateRequest { key: key.to_vec(), range_end: end.to_vec(), ..Default::default() },
+        request: WatchCreateRequest {
+            prev_kv: list.shows_objects && (!selection.kubernetes.is_empty() || folders::registry(&key).is_some()),
+            key: key.to_vec(),
+            range_end: end.to_vec(),
+            ..Default::default()
+        },
         reached: since,
         events: VecDeque::new(),
         oldest: None,
@@ -246,7 +251,8 @@ impl Feed {
                 self.events.extend(Some(change).filter(|change| list.selection.has(&change.kv.key)));
                 bytes < WATCH_BYTES
             })?;
-            // The replaced values double the traffic, so they are requested only once an object needs one.
+            // The replaced values double the traffic, so outside of a registry they are requested only once an
+            // object needs one.
             let is_update = |Written { kv, .. }: &Written| {
                 kv.version > 1 && list.selection.kubernetes.read(&kv.key, &kv.value).object().is_some()
             };
