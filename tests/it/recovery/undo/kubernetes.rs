@@ -276,6 +276,35 @@ fn a_repeated_undo_does_not_return_what_has_been_deleted_since() {
 }
 
 #[test]
+fn what_has_been_made_anew_is_not_lost_by_a_guess_or_with_its_owner() {
+    let registry = Registry::new();
+    let keys = ["statefulsets/shop/db", "secrets/shop/token", DEFINITION, DATABASE];
+    let set = |uid| BuiltIn::new("apps/v1", "StatefulSet", "db").uid(uid).bytes();
+    let claim = |owner| BuiltIn::new("v1", "PersistentVolumeClaim", "a").owned_by("StatefulSet", owner).bytes();
+    let definition = |version| {
+        let (spec, status) = (json!({ "versions": [{ "name": version }] }), json!({ "storedVersions": [version] }));
+        json!({ "apiVersion": "v1", "kind": "D", "metadata": {}, "spec": spec, "status": status }).to_string()
+    };
+    registry.put(keys[0], set("old"));
+    registry.put(keys[1], encrypted("key1"));
+    registry.put(keys[2], definition("v1"));
+    registry.put(keys[3], custom("Database", "orders", json!({})));
+    let revision = registry.put("persistentvolumeclaims/shop/a", claim("old"));
+    registry.delete(&keys);
+    registry.put(keys[1], encrypted("key1"));
+    registry.put(keys[2], definition("v2"));
+    let plan = |keys: &str| registry.ctl.ok(&format!("undo {keys} --to-revision {revision} --dry-run"));
+    let said = plan("/registry/statefulsets/shop/db");
+    assert!(said.contains("? /registry/secrets/shop/token") && said.contains("write 1 keys"), "{said}");
+    registry.put(keys[0], set("new"));
+    registry.put("persistentvolumeclaims/shop/a", claim("new"));
+    assert!(plan("/registry/statefulsets/shop/db").contains("owns /registry/persistentvolumeclaims/shop/a"));
+    assert!(
+        plan(&format!("--pattern /registry/{DEFINITION} --pattern /registry/{DATABASE}")).contains("Nothing to undo")
+    );
+}
+
+#[test]
 fn the_last_secret_returns_once_another_one_shows_the_key() {
     let registry = Registry::new();
     registry.put("secrets/shop/a", encrypted("key1"));

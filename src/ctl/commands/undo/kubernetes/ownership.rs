@@ -5,6 +5,8 @@
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use bytes::Bytes;
+
 use super::super::plan::{Fate, Plan, WriteOrder};
 use super::rules::Subject;
 use super::scope::RegistryKey;
@@ -21,6 +23,10 @@ pub(super) struct OwnerGraph {
     present: HashSet<u64>,
     /// In the order of their dependents.
     references: Vec<Reference>,
+    /// The positions of the changes that delete or replace a present object, by its identity.
+    removed: HashMap<u64, usize>,
+    /// The present owners of the objects that must stay, with the keys of those.
+    kept: Vec<(u64, Bytes)>,
 }
 
 /// An owner reference of an old value.
@@ -33,6 +39,8 @@ struct Reference {
 
 impl OwnerGraph {
     pub(super) fn add(&mut self, position: usize, subject: &Subject<'_>) {
+        self.removed
+            .extend(subject.removed_object().map(|it| (hash((subject.key.registry, &it.metadata.uid)), position)));
         let Some(old) = &subject.old else { return };
         if subject.returns() {
             self.deleted.insert(identity(subject.key, old), position);
@@ -49,6 +57,21 @@ impl OwnerGraph {
 
     pub(super) fn add_present(&mut self, key: RegistryKey<'_>, value: &StoredValue) {
         self.present.insert(identity(key, value));
+    }
+
+    /// Records a present object that the plan does not change. It may go with its owner only if it is newer than the
+    /// old state, and has no finalizer.
+    pub(super) fn keep(&mut self, key: &[u8], subject: &Subject<'_>) {
+        let Some(now) = subject.present_object() else { return };
+        if (subject.removed_object().is_none() || !now.metadata.finalizers.is_empty()) && !subject.is_replaceable() {
+            let owners = now.metadata.owner_references.iter().map(|owner| hash((subject.key.registry, &owner.uid)));
+            self.kept.extend(owners.map(|owner| (owner, Bytes::copy_from_slice(key))));
+        }
+    }
+
+    /// The changes that remove the owner of an object that must stay, with that object's key.
+    pub(super) fn orphaning(&self) -> impl Iterator<Item = (usize, &Bytes)> {
+        self.kept.iter().filter_map(|(owner, key)| Some((*self.removed.get(owner)?, key)))
     }
 
     /// The hashes of the names of those owners that the plan knows nothing of.

@@ -42,6 +42,8 @@ pub(crate) struct PlanReview<'a> {
     services: Vec<usize>,
     /// Deleted keys that may have had an owner that returns, with their positions.
     encrypted: HashMap<Bytes, usize>,
+    /// Such keys that are only named.
+    unclaimed: HashMap<Bytes, usize>,
 }
 
 /// What a plan does in one registry.
@@ -53,6 +55,8 @@ struct RegistryChanges {
     opaque: usize,
     /// Whether one object is counted as both.
     has_opaque_owner: bool,
+    /// Whether an object of a custom resource takes the place of its successor.
+    replaces_owner: bool,
     needs_restart: bool,
 }
 
@@ -65,8 +69,8 @@ impl<'a> PlanReview<'a> {
     ) -> Result<PlanReview<'a>, Failure> {
         let judge = Judge::new(selection, states, skipped, only_missing);
         judge.check_named(states.1, true)?;
-        let (graph, registries, returning, doomed, occupied, services, encrypted) = Default::default();
-        Ok(PlanReview { judge, graph, registries, returning, doomed, occupied, services, encrypted })
+        let (graph, registries, returning, doomed, occupied, services, encrypted, unclaimed) = Default::default();
+        Ok(PlanReview { judge, graph, registries, returning, doomed, occupied, services, encrypted, unclaimed })
     }
 
     /// Adds a change of a selected key to the plan.
@@ -137,8 +141,8 @@ impl<'a> PlanReview<'a> {
             say_error(&format!("Warning: this changes {namespaces} namespaces. --kubernetes-namespace names one."));
         }
         let mut text = String::new();
-        if !self.encrypted.is_empty() {
-            let keys = BTreeSet::from_iter(self.encrypted.keys());
+        let keys = BTreeSet::from_iter(self.encrypted.keys().chain(self.unclaimed.keys()));
+        if !keys.is_empty() && !self.returning.is_empty() {
             text.extend(
                 keys.iter()
                     .take(if is_dry_run { usize::MAX } else { SHOWN_KEYS })
@@ -223,6 +227,12 @@ impl<'a> PlanReview<'a> {
         }
         let is_container = subject.key.is_container();
         let changes = self.registries.entry(subject.key.registry.to_vec()).or_default();
+        if !plan.writes(position) {
+            self.graph.keep(key, subject);
+        } else if subject.removed_object().is_some() {
+            changes.reach.add(subject.key);
+            changes.replaces_owner |= subject.is_recreated && !is_container && subject.key.definition().is_some();
+        }
         if subject.returns() {
             self.returning.insert(hash(&key[..]), position);
             let is_opaque = subject.old_object().is_none();
@@ -259,9 +269,14 @@ impl<'a> PlanReview<'a> {
         unknown_owners: &HashSet<u64>,
         stages: &mut Stages,
     ) -> Result<Vec<(usize, Bytes)>, Failure> {
-        let (reach, mut endpoints) = (&self.registries[registry].reach, Vec::new());
+        let RegistryChanges { reach, replaces_owner, .. } = &self.registries[registry];
+        let mut endpoints = Vec::new();
         let survey = RegistrySurvey { registry, reach, unknown_owners, doomed: &self.doomed };
         let found = survey.run(&self.judge, stages, &mut |change, subject| {
+            if !subject.returns() {
+                self.graph.keep(&change.key, subject);
+                return Ok(());
+            }
             let RegistryKey { object, .. } = subject.key;
             let is_encrypted = subject.old_object().is_none() && reach.has_encrypted(subject.key);
             let is_endpoints = object.resource == b"services/endpoints" && !subject.is_replaceable();
@@ -275,7 +290,10 @@ impl<'a> PlanReview<'a> {
                 let name = [object.namespace.unwrap_or_default(), b"/", object.name].concat();
                 endpoints.push((position, subject.key.beside(services::RESOURCE, &name)));
             } else if is_encrypted {
-                self.encrypted.insert(Bytes::copy_from_slice(&change.key), position);
+                // A guess never overwrites a value, unless that would go with an owner that is replaced.
+                let guesses =
+                    if subject.now.is_none() || *replaces_owner { &mut self.encrypted } else { &mut self.unclaimed };
+                guesses.insert(Bytes::copy_from_slice(&change.key), position);
             }
             Ok(())
         })?;
@@ -297,6 +315,12 @@ impl<'a> PlanReview<'a> {
     }
 
     fn leave_dangling(&self, plan: &mut Plan<'_>) -> Result<(), Failure> {
+        for (position, key) in self.graph.orphaning() {
+            if plan.writes(position) {
+                let why = format!("the present object owns {}, which Kubernetes would delete", shown(key));
+                plan.leave(position, overridable(&why, rules::OWNERS), false);
+            }
+        }
         // An object that is left alone may be the only owner of others.
         loop {
             let dangling = self.graph.dangling(plan);

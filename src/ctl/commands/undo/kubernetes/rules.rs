@@ -19,14 +19,14 @@ pub(crate) const SKIP: Flag = flag(
     "skip-check",
     Kind::List,
     "",
-    "checks to skip: deletion, finalizers, encryption, addresses, versions, volumes, owners, controllers",
+    "checks to skip: deletion, finalizers, encryption, addresses, versions, endpoints, volumes, owners, controllers",
 );
 pub(crate) const SKIP_DELETION: Flag =
     flag("skip-deletion-check", Kind::Bool, "false", "the same as --skip-check=deletion");
 
 pub(super) const DELETION: &str = "deletion";
 pub(super) const ADDRESSES: &str = "addresses";
-/// These two also concern the plan as a whole.
+/// These two concern the plan as a whole.
 pub(super) const OWNERS: &str = "owners";
 pub(super) const CONTROLLERS: &str = "controllers";
 
@@ -40,7 +40,7 @@ const RULES: [(&str, Rule); 8] = [
     ("encryption", key_is_retired),
     (ADDRESSES, address_is_taken),
     ("versions", version_is_unknown),
-    (CONTROLLERS, is_tracked_by_generation),
+    ("endpoints", is_tracked_by_generation),
     ("volumes", volume_is_gone),
 ];
 
@@ -119,16 +119,29 @@ impl<'a> Subject<'a> {
         let key = selection.kubernetes.locate(&change.key)?;
         let old = change.old.as_ref().map(|old| StoredValue::of(&old.value, true));
         let now = (change.mod_revision != 0).then(|| StoredValue::of(&change.value, true));
+        Some(Subject::new(key, old, now, change.is_recreated))
+    }
+
+    fn new(key: RegistryKey<'a>, old: Option<StoredValue>, now: Option<StoredValue>, has_new_key: bool) -> Subject<'a> {
         // An undo makes a key anew, too, so only the UID is certain.
         let is_recreated = match old.as_ref().zip(now.as_ref()) {
             Some((StoredValue::Object(old), StoredValue::Object(now))) => old.metadata.uid != now.metadata.uid,
-            both => change.is_recreated && both.is_some_and(|(old, _)| !old.is_foreign()),
+            both => has_new_key && both.is_some_and(|(old, _)| !old.is_foreign()),
         };
-        Some(Subject { key, old, now, is_recreated })
+        Subject { key, old, now, is_recreated }
     }
 
     pub(super) fn old_object(&self) -> Option<&KubernetesObject> {
         self.old.as_ref()?.object()
+    }
+
+    pub(super) fn present_object(&self) -> Option<&KubernetesObject> {
+        self.now.as_ref()?.object()
+    }
+
+    /// The present object, if the change deletes or replaces it.
+    pub(super) fn removed_object(&self) -> Option<&KubernetesObject> {
+        self.present_object().filter(|_| self.old.is_none() || self.is_recreated)
     }
 
     /// Whether an object comes back that has been deleted, or is being deleted.
@@ -206,11 +219,14 @@ impl<'a> Judge<'a> {
         Ok(())
     }
 
-    /// The value that a key will have, unless a rule is against that.
-    fn planned(&self, key: &Bytes) -> Result<Option<StoredValue>, Failure> {
-        let now = self.now.value(key)?;
+    /// The value that another key will have.
+    fn planned(&mut self, key: &Bytes) -> Result<Option<StoredValue>, Failure> {
+        let read = |state: &State<'_>| Ok::<_, Failure>(state.value(key)?.map(|value| StoredValue::of(&value, true)));
+        let now = read(self.now)?;
         let changes = self.selection.has(key) && (now.is_none() || !self.only_missing);
-        Ok(if changes { self.old.value(key)? } else { now }.map(|value| StoredValue::of(&value, true)))
+        let Some(place) = self.selection.kubernetes.locate(key).filter(|_| changes) else { return Ok(now) };
+        let subject = Subject::new(place, read(self.old)?, now, false);
+        Ok(if let Some(Verdict::Leave(_)) = self.verdict(&subject)? { subject.now } else { subject.old })
     }
 
     /// The namespaces and definitions that the changes are in.
@@ -267,9 +283,7 @@ fn is_terminating(_: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Ver
 
 /// A finalizer protects something outside the store, such as a volume.
 fn has_finalizers(_: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
-    let is_removed = subject.old.is_none() || subject.is_recreated;
-    let now = subject.now.as_ref().and_then(StoredValue::object).filter(|_| is_removed);
-    Ok(now.filter(|now| !now.metadata.finalizers.is_empty()).map(|now| {
+    Ok(subject.removed_object().filter(|now| !now.metadata.finalizers.is_empty()).map(|now| {
         let names = printable(now.metadata.finalizers.join(", ").as_bytes());
         Verdict::Leave(format!("the present object is newer, and has the finalizer {names}. Delete it with kubectl"))
     }))

@@ -15,11 +15,11 @@ use crate::commands::snapshot::failed;
 use crate::commands::widen;
 use crate::progress::Stages;
 
-/// Where the objects that return in one registry can have had dependents.
+/// Where the objects that return or are removed in one registry can have dependents.
 #[derive(Default)]
 pub(super) struct OwnerReach {
     namespaces: HashSet<Vec<u8>>,
-    /// Whether a cluster-scoped object returns.
+    /// Whether one of them is cluster-scoped.
     is_everywhere: bool,
     /// Whether that is a custom resource. No built-in one owns a Secret.
     has_secrets_everywhere: bool,
@@ -65,7 +65,7 @@ impl OwnerReach {
 }
 
 impl RegistrySurvey<'_> {
-    /// `take` gets the objects within reach that have been deleted, or are being deleted.
+    /// `take` gets the changes within reach.
     pub(super) fn run(
         &self,
         judge: &Judge<'_>,
@@ -87,15 +87,15 @@ impl RegistrySurvey<'_> {
             if now.is_some() && !doomed.is_empty() && (old.is_some() || !selection.has(key)) {
                 found.occupied.extend(place.containers().filter(|container| doomed.contains_key(container)));
             }
-            let has_changed = old.is_some_and(|old| now.is_none_or(|now| now.mod_revision != old.mod_revision));
+            let has_changed = old.map(|old| old.mod_revision) != now.map(|now| now.mod_revision);
             has_changed && (reach.is_everywhere || reach.has_namespace_of(place)) && !selection.has(key)
         };
-        let mut take_deleted = |changes: Vec<Change>| {
+        let mut take_objects = |changes: Vec<Change>| {
             let mut subjects = changes.iter().filter_map(|it| Some((it, Subject::of(selection, it)?)));
-            subjects.try_for_each(|(change, it)| if it.returns() { take(change, &it) } else { Ok(()) })
+            subjects.try_for_each(|(change, it)| take(change, &it))
         };
         let (ranges, both) = (vec![widen(registry, None, true, false)], (judge.old, judge.now));
-        match states::compare(ranges, &mut picks, both, Values::All, stages, &mut take_deleted) {
+        match states::compare(ranges, &mut picks, both, Values::All, stages, &mut take_objects) {
             Err(failure) if says(&failure, &["permission denied"]) => Err(failed(format!(
                 "permission denied: to find owners and dependents, the user must be allowed to read all of {}",
                 super::super::shown(registry)
