@@ -149,7 +149,11 @@ const OWN: &[(&str, &[&str], &[Code])] = &[
     ),
     (
         "undo",
-        &["--prefix /app/ --to-time '10m ago' --dry-run", "/app/size --source backup.db", "--kubernetes-namespace shop"],
+        &[
+            "--prefix /app/ --to-time '10m ago' --dry-run",
+            "/app/size --source backup.db",
+            "--kubernetes-namespace shop",
+        ],
         &[
             (0, "success, or nothing to undo"),
             (1, "some keys of the plan were left alone or deleted again, it was not confirmed, or another error"),

@@ -1,7 +1,7 @@
 //! `get --decode`: prints Kubernetes' objects as the JSON that `kubectl apply` reads.
 //!
-//! One key gives its object, and a range gives a `List`, which is printed while it is read. What cannot be shown in full
-//! is named on standard error, and makes the command fail.
+//! One key gives its object, and a range gives a `List`, which is printed while it is read. What cannot be shown in
+//! full is named on standard error, and makes the command fail.
 
 use std::collections::BTreeSet;
 

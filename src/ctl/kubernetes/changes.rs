@@ -70,12 +70,14 @@ struct Comparison<'a> {
     is_new: bool,
 }
 
-/// The change from `old` to `new`, with the managers that have written it. `None` for another application's value.
+/// The change from `old` to `new`, with the managers that have written it.
+/// `None` for another application's value.
 pub fn fields_and_writers(old: Option<&StoredValue>, new: &StoredValue, detail: ChangeDetail) -> Option<String> {
     describe(old, new, detail, |changes| credit("by", old, Some(new), changes))
 }
 
-/// Like [`fields_and_writers`], for a return from `now` to the earlier `wanted`, with the managers whose writes that takes back.
+/// Like [`fields_and_writers`], for a return from `now` to the earlier `wanted`, with the managers
+/// whose writes that takes back.
 pub fn fields_undone(now: Option<&StoredValue>, wanted: &StoredValue, detail: ChangeDetail) -> Option<String> {
     describe(now, wanted, detail, |changes| credit("undoes", Some(wanted), now, changes))
 }

@@ -1,7 +1,8 @@
 //! Turns an object of a built-in kind from protobuf into the API server's JSON, in one pass and without a tree.
 //!
 //! Fields that the API server would print as `null` are absent. A field that the schema lacks is printed as
-//! `unknownFieldN`, with its protobuf encoding in base64, so `kubectl` rejects the object instead of dropping the field.
+//! `unknownFieldN`, with its protobuf encoding in base64, so `kubectl` rejects the object instead of dropping the
+//! field.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -171,8 +171,8 @@ impl Plan<'_> {
         Change::decode(Bytes::from(encoded)).map_err(|why| file_error(why.into()))
     }
 
-    /// Takes as many changes from the front of `positions` as fit into one request. If it can, it keeps an owner and its
-    /// dependents together.
+    /// Takes as many changes from the front of `positions` as fit into one request. If it can, it keeps an owner and
+    /// its dependents together.
     pub(super) fn next_batch(&self, positions: &mut &[usize]) -> Result<Vec<(usize, Change)>, Failure> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for position in positions.iter().copied().take(BATCH_KEYS) {

@@ -30,12 +30,12 @@ impl Registry {
 
     fn of(cluster: Cluster) -> Registry {
         let registry = Registry { client: cluster.client(0), ctl: Ctl::of(&cluster), cluster };
-        registry.put("namespaces/shop", BuiltIn::new("v1", "Namespace", "shop").bytes());
+        registry.store("namespaces/shop", BuiltIn::new("v1", "Namespace", "shop").bytes());
         registry.renew("first");
         registry
     }
 
-    fn put(&self, key: &str, value: impl AsRef<[u8]>) -> i64 {
+    fn store(&self, key: &str, value: impl AsRef<[u8]>) -> i64 {
         self.client.set(format!("/registry/{key}"), value)
     }
 
@@ -50,7 +50,7 @@ impl Registry {
     /// A Lease of five seconds, in the name of a process of the controller manager.
     fn renew(&self, holder: &str) {
         let spec = field(2, [field(1, holder), number(2, 5)].concat());
-        self.put(LEASE, BuiltIn::new("coordination.k8s.io/v1", "Lease", "lease").with(spec).bytes());
+        self.store(LEASE, BuiltIn::new("coordination.k8s.io/v1", "Lease", "lease").with(spec).bytes());
     }
 
     /// Repeats `work` while `during` runs.
@@ -73,12 +73,12 @@ impl Registry {
     fn add_database(&self) -> [&'static str; 4] {
         let keys = [DATABASE, "deployments/shop/server", "replicasets/shop/server-1", "secrets/shop/password"];
         // An adopted object is older than its owner.
-        self.put(keys[2], BuiltIn::new("apps/v1", "ReplicaSet", "server-1").owned_by("Deployment", "server").bytes());
-        self.put(keys[0], custom("Database", "orders", json!({})));
+        self.store(keys[2], BuiltIn::new("apps/v1", "ReplicaSet", "server-1").owned_by("Deployment", "server").bytes());
+        self.store(keys[0], custom("Database", "orders", json!({})));
         let deployment = BuiltIn::new("apps/v1", "Deployment", "server").owned_by("Database", "orders");
-        self.put(keys[1], compressed(&deployment.bytes()));
-        self.put(keys[3], encrypted("key1"));
-        self.put("secrets/billing/password", encrypted("key1"));
+        self.store(keys[1], compressed(&deployment.bytes()));
+        self.store(keys[3], encrypted("key1"));
+        self.store("secrets/billing/password", encrypted("key1"));
         keys
     }
 }
@@ -101,12 +101,12 @@ fn bitmap(range: &str, bits: &[u8]) -> Vec<u8> {
 fn an_owner_returns_with_its_dependents_once_the_controller_manager_has_restarted() {
     let registry = Registry::new();
     let (ctl, family) = (&registry.ctl, registry.add_database());
-    registry.put("secrets/shop/revoked", encrypted("key1"));
-    registry.put("configmaps/shop/unrelated", config_map("unrelated", "red").bytes());
+    registry.store("secrets/shop/revoked", encrypted("key1"));
+    registry.store("configmaps/shop/unrelated", config_map("unrelated", "red").bytes());
     registry.renew("second");
     registry.delete(&family);
     registry.delete(&["configmaps/shop/unrelated"]);
-    (0..3).for_each(|_| _ = registry.put("masterleases/10.0.0.1", ""));
+    (0..3).for_each(|_| _ = registry.store("masterleases/10.0.0.1", ""));
     registry.delete(&["secrets/shop/revoked"]);
 
     let undo = format!("undo /registry/{DATABASE} --yes");
@@ -131,10 +131,10 @@ fn a_definition_returns_from_the_archive_while_the_controller_manager_is_stopped
     let registry = Registry::of(archiving().0);
     let definition =
         |metadata| json!({ "apiVersion": "v1", "kind": "CustomResourceDefinition", "metadata": metadata }).to_string();
-    registry.put(DEFINITION, definition(json!({ "uid": "d" })));
+    registry.store(DEFINITION, definition(json!({ "uid": "d" })));
     let (ctl, family) = (&registry.ctl, registry.add_database());
     let dying =
-        registry.put(DEFINITION, definition(json!({ "uid": "d", "deletionTimestamp": "2027-01-01T00:00:00Z" })));
+        registry.store(DEFINITION, definition(json!({ "uid": "d", "deletionTimestamp": "2027-01-01T00:00:00Z" })));
     let undo = "undo --kubernetes-resource databases.example.com --yes";
     ctl.fails(undo, "is Terminating");
     registry.delete(&family);
@@ -159,15 +159,15 @@ fn a_definition_returns_from_the_archive_while_the_controller_manager_is_stopped
 fn without_a_moment_nothing_that_exists_is_changed() {
     let registry = Registry::new();
     let names = ["configmaps/shop/lost", "configmaps/shop/remade", "namespaces/shop", "secrets/shop/remade"];
-    registry.put(names[3], encrypted("key1"));
-    registry.put(names[0], config_map("lost", "old").bytes());
-    registry.put(names[1], config_map("remade", "old").bytes());
-    registry.put(names[2], BuiltIn::new("v1", "Namespace", "shop").terminating().bytes());
+    registry.store(names[3], encrypted("key1"));
+    registry.store(names[0], config_map("lost", "old").bytes());
+    registry.store(names[1], config_map("remade", "old").bytes());
+    registry.store(names[2], BuiltIn::new("v1", "Namespace", "shop").terminating().bytes());
     registry.delete(&names);
-    registry.put(names[2], BuiltIn::new("v1", "Namespace", "shop").uid("new").bytes());
-    registry.put(names[1], config_map("remade", "new").uid("new").bytes());
-    registry.put(names[3], encrypted("key1"));
-    registry.put("configmaps/shop/added", config_map("added", "new").bytes());
+    registry.store(names[2], BuiltIn::new("v1", "Namespace", "shop").uid("new").bytes());
+    registry.store(names[1], config_map("remade", "new").uid("new").bytes());
+    registry.store(names[3], encrypted("key1"));
+    registry.store("configmaps/shop/added", config_map("added", "new").bytes());
     let said = registry.ctl.fails("undo --kubernetes-namespace shop --yes", "keys that were left alone: 2");
     assert!(said.contains("remade: a new object has its name") && said.contains("Returned 1 of 1 keys"), "{said}");
     assert!(registry.has(names[0]) && registry.has("configmaps/shop/added"));
@@ -200,12 +200,12 @@ fn each_rule_leaves_its_object_alone_unless_it_is_skipped() {
     ];
     let registry = Registry::new();
     let versions = json!({ "versions": [{ "name": "v2" }] });
-    registry.put(DEFINITION, custom("CustomResourceDefinition", "d", versions));
-    registry.put("secrets/b/b", encrypted("key2"));
-    registry.put("services/specs/b/b", service("b", "10.0.0.1", 30080));
+    registry.store(DEFINITION, custom("CustomResourceDefinition", "d", versions));
+    registry.store("secrets/b/b", encrypted("key2"));
+    registry.store("services/specs/b/b", service("b", "10.0.0.1", 30080));
     for (check, key, old, now, says) in cases {
-        let revision = old.map_or_else(|| registry.ctl.revision(), |old| registry.put(key, old));
-        now.clone().map_or_else(|| registry.delete(&[key]), |now| _ = registry.put(key, now));
+        let revision = old.map_or_else(|| registry.ctl.revision(), |old| registry.store(key, old));
+        now.clone().map_or_else(|| registry.delete(&[key]), |now| _ = registry.store(key, now));
         let undo = format!("undo /registry/{key} --to-revision {revision} --yes");
         assert!(registry.ctl.fails(&undo, says).contains(&format!("--skip-check={check} ")), "{key}");
         assert_eq!(registry.client.value(format!("/registry/{key}")).as_deref(), now.as_deref());
@@ -225,19 +225,19 @@ fn dependents_return_while_they_are_terminating_or_have_been_made_anew() {
     let waiting = claim.clone().terminating().finalizer("kubernetes.io/pvc-protection").bytes();
     let old =
         [BuiltIn::new("apps/v1", "StatefulSet", "db"), claim, config_map("a", "old").owned_by("StatefulSet", "db")];
-    let revision = keys.iter().zip(&old).map(|(key, object)| registry.put(key, object.bytes())).max().expect("keys");
+    let revision = keys.iter().zip(&old).map(|(key, object)| registry.store(key, object.bytes())).max().expect("keys");
     let are_back = || {
         keys.iter()
             .zip(&old)
             .all(|(key, it)| registry.client.value(format!("/registry/{key}")) == Some(it.bytes().into()))
     };
     registry.delete(&[keys[0], keys[2]]);
-    registry.put(keys[1], &waiting);
-    registry.put(keys[2], config_map("a", "new").uid("new").bytes());
+    registry.store(keys[1], &waiting);
+    registry.store(keys[2], config_map("a", "new").uid("new").bytes());
     registry.renew("second");
     registry.ctl.ok(&format!("undo /registry/{} --to-revision {revision} --yes", keys[0]));
     assert!(are_back());
-    registry.put(keys[1], &waiting);
+    registry.store(keys[1], &waiting);
     registry.ctl.ok(&format!("undo /registry/{} --yes", keys[1]));
     assert!(are_back());
 }
@@ -248,13 +248,13 @@ fn plans_have_what_goes_with_an_object_and_spare_a_tracked_endpoint_slice() {
     let slice =
         |field| BuiltIn::new("discovery.k8s.io/v1", "EndpointSlice", "a").owned_by("Service", "a").with(field).bytes();
     let keys = ["services/specs/shop/db", "services/endpoints/shop/db", DATABASE, "configmaps/shop/a"];
-    registry.put("example.com/databases/other/a", encrypted("key1"));
-    registry.put(keys[0], service("db", "None", 0));
-    registry.put(keys[1], BuiltIn::new("v1", "Endpoints", "db").bytes());
-    registry.put(keys[2], encrypted("key1"));
-    registry.put(keys[3], config_map("a", "red").owned_by("Database", "orders").bytes());
-    let revision = registry.put("endpointslices/shop/a", slice(Vec::new()));
-    registry.put("endpointslices/shop/a", slice(field(4, "IPv4")));
+    registry.store("example.com/databases/other/a", encrypted("key1"));
+    registry.store(keys[0], service("db", "None", 0));
+    registry.store(keys[1], BuiltIn::new("v1", "Endpoints", "db").bytes());
+    registry.store(keys[2], encrypted("key1"));
+    registry.store(keys[3], config_map("a", "red").owned_by("Database", "orders").bytes());
+    let revision = registry.store("endpointslices/shop/a", slice(Vec::new()));
+    registry.store("endpointslices/shop/a", slice(field(4, "IPv4")));
     registry.delete(&keys);
     let plan = |key: &str| registry.ctl.ok(&format!("undo /registry/{key} --to-revision {revision} --dry-run"));
     assert!(plan(keys[0]).contains(keys[1]) && plan(keys[2]).contains(keys[3]));
@@ -266,7 +266,7 @@ fn plans_have_what_goes_with_an_object_and_spare_a_tracked_endpoint_slice() {
 fn a_repeated_undo_does_not_return_what_has_been_deleted_since() {
     let registry = Registry::new();
     let (keys, undo) = (["namespaces/shop", "configmaps/shop/a"], "undo --kubernetes-namespace shop --yes");
-    registry.put(keys[1], config_map("a", "red").bytes());
+    registry.store(keys[1], config_map("a", "red").bytes());
     registry.delete(&keys);
     registry.ctl.ok(undo);
     registry.delete(&keys[1..]);
@@ -285,19 +285,19 @@ fn what_has_been_made_anew_is_not_lost_by_a_guess_or_with_its_owner() {
         let (spec, status) = (json!({ "versions": [{ "name": version }] }), json!({ "storedVersions": [version] }));
         json!({ "apiVersion": "v1", "kind": "D", "metadata": {}, "spec": spec, "status": status }).to_string()
     };
-    registry.put(keys[0], set("old"));
-    registry.put(keys[1], encrypted("key1"));
-    registry.put(keys[2], definition("v1"));
-    registry.put(keys[3], custom("Database", "orders", json!({})));
-    let revision = registry.put("persistentvolumeclaims/shop/a", claim("old"));
+    registry.store(keys[0], set("old"));
+    registry.store(keys[1], encrypted("key1"));
+    registry.store(keys[2], definition("v1"));
+    registry.store(keys[3], custom("Database", "orders", json!({})));
+    let revision = registry.store("persistentvolumeclaims/shop/a", claim("old"));
     registry.delete(&keys);
-    registry.put(keys[1], encrypted("key1"));
-    registry.put(keys[2], definition("v2"));
+    registry.store(keys[1], encrypted("key1"));
+    registry.store(keys[2], definition("v2"));
     let plan = |keys: &str| registry.ctl.ok(&format!("undo {keys} --to-revision {revision} --dry-run"));
     let said = plan("/registry/statefulsets/shop/db");
     assert!(said.contains("? /registry/secrets/shop/token") && said.contains("write 1 keys"), "{said}");
-    registry.put(keys[0], set("new"));
-    registry.put("persistentvolumeclaims/shop/a", claim("new"));
+    registry.store(keys[0], set("new"));
+    registry.store("persistentvolumeclaims/shop/a", claim("new"));
     assert!(plan("/registry/statefulsets/shop/db").contains("owns /registry/persistentvolumeclaims/shop/a"));
     assert!(
         plan(&format!("--pattern /registry/{DEFINITION} --pattern /registry/{DATABASE}")).contains("Nothing to undo")
@@ -307,18 +307,20 @@ fn what_has_been_made_anew_is_not_lost_by_a_guess_or_with_its_owner() {
 #[test]
 fn the_last_secret_returns_once_another_one_shows_the_key() {
     let registry = Registry::new();
-    registry.put("secrets/shop/a", encrypted("key1"));
+    registry.store("secrets/shop/a", encrypted("key1"));
     registry.delete(&["secrets/shop/a"]);
     registry.ctl.fails("undo /registry/secrets/shop/a --yes", "Create any such object");
-    registry.put("secrets/shop/b", encrypted("key1"));
+    registry.store("secrets/shop/b", encrypted("key1"));
     assert!(registry.ctl.ok("undo /registry/secrets/shop/a --only-missing --dry-run").contains("Plan: write 1 keys"));
 }
 
 #[test]
 fn a_namespace_stays_while_an_object_in_it_does() {
     let registry = Registry::new();
-    registry
-        .put("persistentvolumeclaims/shop/a", BuiltIn::new("v1", "PersistentVolumeClaim", "a").finalizer("f").bytes());
+    registry.store(
+        "persistentvolumeclaims/shop/a",
+        BuiltIn::new("v1", "PersistentVolumeClaim", "a").finalizer("f").bytes(),
+    );
     let said =
         registry.ctl.fails("undo --kubernetes-namespace shop --to-revision 1 --skip-deletion-check -y", "alone: 2");
     assert!(said.contains("objects in it would stay") && registry.has("namespaces/shop"), "{said}");
@@ -328,11 +330,11 @@ fn a_namespace_stays_while_an_object_in_it_does() {
 fn a_service_returns_with_its_port_and_address_and_a_claim_fails_without_its_volume() {
     let registry = Registry::new();
     let keys = ["namespaces/shop", "services/specs/shop/web", "persistentvolumeclaims/shop/data"];
-    registry.put(keys[1], service("web", "10.96.0.3", 30009));
-    registry.put(keys[2], BuiltIn::new("v1", "PersistentVolumeClaim", "data").with(field(2, field(3, "pv"))).bytes());
+    registry.store(keys[1], service("web", "10.96.0.3", 30009));
+    registry.store(keys[2], BuiltIn::new("v1", "PersistentVolumeClaim", "data").with(field(2, field(3, "pv"))).bytes());
     registry.delete(&keys);
-    registry.put("ranges/servicenodeports", bitmap("30000-32767", &[0b1]));
-    registry.put("ranges/serviceips", bitmap("10.96.0.0/12", &[0b1]));
+    registry.store("ranges/servicenodeports", bitmap("30000-32767", &[0b1]));
+    registry.store("ranges/serviceips", bitmap("10.96.0.0/12", &[0b1]));
     let said = registry.ctl.fails("undo --kubernetes-namespace shop --yes", "returned, but do not work: 1");
     assert!(said.contains("its volume /registry/persistentvolumes/pv is gone"), "{said}");
     assert!(keys.iter().all(|key| registry.has(key)));
@@ -344,7 +346,7 @@ fn a_service_returns_with_its_port_and_address_and_a_claim_fails_without_its_vol
 #[test]
 fn an_object_that_is_deleted_again_is_a_failure() {
     let registry = Registry::new();
-    registry.put("jobs/shop/a", BuiltIn::new("batch/v1", "Job", "a").bytes());
+    registry.store("jobs/shop/a", BuiltIn::new("batch/v1", "Job", "a").bytes());
     registry.delete(&["jobs/shop/a"]);
     let undo = || registry.ctl.run("undo /registry/jobs/shop/a --yes");
     let ended = registry.beside(|| _ = registry.ctl.ok("del /registry/jobs/shop/a"), undo);

@@ -20,10 +20,11 @@ use crate::commands::snapshot::failed;
 use crate::kubernetes::value::StoredValue;
 use crate::progress::Stages;
 
-pub(super) const NEED: &str = "Owners return with their dependents, so kube-controller-manager must be stopped, or must \
-                               have been restarted since the deletion. Otherwise it deletes the dependents again";
-const HOW: &str = "With kubeadm, move kube-controller-manager.yaml out of /etc/kubernetes/manifests on each node of the \
-                   control plane, run this command again, and move the file back";
+pub(super) const NEED: &str = "Owners return with their dependents, so kube-controller-manager must be stopped, or \
+                               must have been restarted since the deletion. Otherwise it deletes the \
+                               dependents again";
+const HOW: &str = "With kubeadm, move kube-controller-manager.yaml out of /etc/kubernetes/manifests on each node of \
+                   the control plane, run this command again, and move the file back";
 const DEFAULT_LEASE_SECONDS: u64 = 15;
 const MAX_LEASE_SECONDS: u64 = 300;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -22,7 +22,8 @@ use crate::progress::Stages;
 /// second.
 const QUIET_SECONDS: u32 = 30;
 const GAP_SECONDS: u32 = 12;
-/// Revisions have no times, so the renewals of these keys are the clock. Each is a prefix, with its interval in seconds.
+/// Revisions have no times, so the renewals of these keys are the clock. Each is a prefix, with its interval in
+/// seconds.
 const HEARTBEATS: [(&str, u32); 3] =
     [("leases/kube-system/kube-controller-manager", 2), ("leases/kube-system/apiserver-", 10), ("masterleases/", 10)];
 
@@ -96,8 +97,8 @@ impl DeletionSearch {
 }
 
 impl LaterWrites<'_> {
-    /// A revision by which all keys for which `returns` is true had been deleted for the last time. If the deletions are
-    /// compacted, that is the compaction's.
+    /// A revision by which all keys for which `returns` is true had been deleted for the last time. If the deletions
+    /// are compacted, that is the compaction's.
     pub(super) fn deleted_by(&self, registry: &[u8], returns: &dyn Fn(&[u8]) -> bool) -> Result<i64, Failure> {
         let mut since = self.since.unwrap_or(1);
         loop {

@@ -1,8 +1,8 @@
 //! The node ports and cluster addresses of Services.
 //!
 //! An API server records in two bitmaps which of these are taken, and repairs the bitmaps only every three minutes. So
-//! `undo` sets the bits of a Service that returns. Newer API servers also keep an IPAddress for each address, which they
-//! make as soon as they see the Service.
+//! `undo` sets the bits of a Service that returns. Newer API servers also keep an IPAddress for each address, which
+//! they make as soon as they see the Service.
 
 use std::collections::HashMap;
 use std::fmt;
