@@ -12,8 +12,8 @@ pub(super) fn was_there(transcripts: &[(String, Said)]) {
     };
     let commands: &[(&str, &[Flag])] = &[
         ("", ctl::GLOBAL),
-        // etcdctl has no `--source`, and none of the flags after it.
-        ("get", &get::FLAGS[..get::FLAGS.len() - 5]),
+        // etcdctl has no `--decode`, and none of the flags after it.
+        ("get", &get::FLAGS[..get::FLAGS.len() - 6]),
         ("put", put::FLAGS),
         ("del", del::FLAGS),
         ("txn", txn::FLAGS),
