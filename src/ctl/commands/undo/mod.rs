@@ -52,7 +52,7 @@ pub(crate) use self::diff::DIFF;
 pub(crate) use self::history::HISTORY;
 use self::kubernetes::deletion::LaterWrites;
 use self::kubernetes::review::PlanReview;
-use self::kubernetes::rules::{SKIP, SKIP_DELETION, SkippedChecks};
+use self::kubernetes::rules::{DELETION, SKIP, SKIP_DELETION, SkippedChecks};
 use self::kubernetes::scope;
 use self::plan::{Fate, Plan};
 use self::report::{Outcome, Report};
@@ -301,7 +301,7 @@ impl Undo<'_> {
             )));
         }
         // After an interrupted undo, the way back may name a namespace of which nothing has returned yet.
-        if !self.skipped.has_deletion() {
+        if !self.skipped.has(DELETION) {
             selection.kubernetes.check_seen(&namespaces, self.old.revision)?;
         }
         Ok(has_keys.then_some(found))
@@ -328,7 +328,7 @@ impl Undo<'_> {
         let kept = kept.chain(self.only_missing().then_some(ONLY_MISSING.name));
         let resume = String::from_iter(kept.map(|name| format!("--{name} "))) + &self.skipped.flag() + &self.old.flags;
         // The way back may well delete the namespace again.
-        let is_unchecked = !self.selection.kubernetes.is_empty() || self.skipped.has_deletion();
+        let is_unchecked = !self.selection.kubernetes.is_empty() || self.skipped.has(DELETION);
         let back = if is_unchecked { format!("--{} ", SKIP_DELETION.name) } else { String::new() };
         let back = back + &self.sources.fallback(self.archive.as_ref());
         let resume = outcome.resume.insert(format!("{command} {resume} --planned-at {planned_at}"));

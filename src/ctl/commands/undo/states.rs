@@ -76,7 +76,7 @@ impl State<'_> {
     /// One result for each key.
     pub(super) fn get(&self, keys: &[Bytes]) -> Result<Vec<Option<KeyValue>>, Failure> {
         let (&State::Cluster(client, revision), 2..) = (self, keys.len()) else {
-            return keys.iter().map(|key| Ok(self.range(key.clone(), Bytes::new(), false)?.pop())).collect();
+            return keys.iter().map(|key| self.get_one(key)).collect();
         };
         let read = |key: &Bytes| RequestOp {
             request: Some(Request::RequestRange(RangeRequest { key: key.clone(), revision, ..Default::default() })),
@@ -92,24 +92,26 @@ impl State<'_> {
         }
     }
 
+    pub(super) fn get_one(&self, key: &Bytes) -> Result<Option<KeyValue>, Failure> {
+        Ok(self.range(key.clone(), Bytes::new(), false)?.pop())
+    }
+
     pub(super) fn value(&self, key: &Bytes) -> Result<Option<Bytes>, Failure> {
-        Ok(self.range(key.clone(), Bytes::new(), false)?.pop().map(|kv| kv.value))
+        Ok(self.get_one(key)?.map(|kv| kv.value))
     }
 
     /// Passes on those of these keys that exist, until `take` returns `false`. Returns whether it has never done that.
     pub(super) fn for_each_of(
         &self,
         mut keys: &[Bytes],
-        take: &mut dyn FnMut(KeyValue) -> Result<bool, Failure>,
+        take: &mut dyn FnMut(KeyValue) -> bool,
     ) -> Result<bool, Failure> {
         let mut batch_keys = 1;
         while let Some(batch) = keys.split_off(..batch_keys.min(keys.len())).filter(|batch| !batch.is_empty()) {
             let found = self.get(batch)?;
             batch_keys = next_batch_keys(batch_keys, found.iter());
-            for kv in found.into_iter().flatten() {
-                if !take(kv)? {
-                    return Ok(false);
-                }
+            if !found.into_iter().flatten().all(&mut *take) {
+                return Ok(false);
             }
         }
         Ok(true)
@@ -121,7 +123,7 @@ impl State<'_> {
         loop {
             let keys = Vec::from_iter(self.range(from, end.clone(), true)?.into_iter().map(|kv| kv.key));
             match keys.get(PAGE_KEYS as usize - 1) {
-                _ if !self.for_each_of(&keys, &mut |kv| Ok(take(kv)))? => return Ok(()),
+                _ if !self.for_each_of(&keys, take)? => return Ok(()),
                 Some(last) => from = [last, &b"\0"[..]].concat().into(),
                 None => return Ok(()),
             }

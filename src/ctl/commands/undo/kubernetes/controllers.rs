@@ -53,9 +53,8 @@ pub(super) fn check(
     stages: &mut Stages,
 ) -> Result<ControllerManager, Failure> {
     let key = Bytes::from([registry, b"leases/kube-system/kube-controller-manager"].concat());
-    let read = |revision| -> Result<_, Failure> {
-        Ok(State::Cluster(client, revision).get(std::slice::from_ref(&key))?.pop().flatten().map(LeaderLease::of))
-    };
+    let read =
+        |revision| -> Result<_, Failure> { Ok(State::Cluster(client, revision).get_one(&key)?.map(LeaderLease::of)) };
     let (then, started) = (read(deleted_by)?, Instant::now());
     let Some(first) = read(0)? else {
         return Err(failed(format!(

@@ -18,9 +18,9 @@ use crate::kubernetes::value::StoredValue;
 use crate::offline::replay;
 use crate::progress::Stages;
 
-/// The garbage collector has finished when no owner has been deleted for the first time, and no encrypted value for the
-/// second.
+/// The garbage collector has finished with a deleted owner after this time.
 const QUIET_SECONDS: u32 = 30;
+/// It works on for at least this long after each encrypted value that it has deleted.
 const GAP_SECONDS: u32 = 12;
 /// Revisions have no times, so the renewals of these keys are the clock. Each is a prefix, with its interval in
 /// seconds.

@@ -8,7 +8,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use bytes::Bytes;
 
 use super::super::plan::{Fate, Plan, WriteOrder};
-use super::rules::Subject;
+use super::rules::ObjectChange;
 use super::scope::RegistryKey;
 use crate::kubernetes::value::StoredValue;
 
@@ -38,7 +38,7 @@ struct Reference {
 }
 
 impl OwnerGraph {
-    pub(super) fn add(&mut self, position: usize, subject: &Subject<'_>) {
+    pub(super) fn add(&mut self, position: usize, subject: &ObjectChange<'_>) {
         self.removed
             .extend(subject.removed_object().map(|it| (hash((subject.key.registry, &it.metadata.uid)), position)));
         let Some(old) = &subject.old else { return };
@@ -61,7 +61,7 @@ impl OwnerGraph {
 
     /// Records a present object that the plan does not change. It may go with its owner only if it is newer than the
     /// old state, and has no finalizer.
-    pub(super) fn keep(&mut self, key: &[u8], subject: &Subject<'_>) {
+    pub(super) fn keep(&mut self, key: &[u8], subject: &ObjectChange<'_>) {
         let Some(now) = subject.present_object() else { return };
         if (subject.removed_object().is_none() || !now.metadata.finalizers.is_empty()) && !subject.is_replaceable() {
             let owners = now.metadata.owner_references.iter().map(|owner| hash((subject.key.registry, &owner.uid)));

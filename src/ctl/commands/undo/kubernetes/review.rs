@@ -14,9 +14,9 @@ use super::super::states::{self, Change, State};
 use super::controllers::{self, ControllerManager};
 use super::deletion::LaterWrites;
 use super::ownership::{self, OwnerGraph, hash};
-use super::rules::{self, Judge, SkippedChecks, Subject, Verdict, overridable};
+use super::rules::{self, ChangeJudge, ObjectChange, RuleVerdict, SkippedChecks, overridable};
 use super::scope::{PREFIX, RegistryKey};
-use super::services::{self, Allocation, Allocations};
+use super::services::{self, AllocationHolders, ServiceAllocation};
 use super::survey::{OwnerReach, RegistrySurvey};
 use crate::client::Client;
 use crate::commands::snapshot::failed;
@@ -29,7 +29,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 const SHOWN_KEYS: usize = 10;
 
 pub(crate) struct PlanReview<'a> {
-    judge: Judge<'a>,
+    judge: ChangeJudge<'a>,
     graph: OwnerGraph,
     registries: BTreeMap<Vec<u8>, RegistryChanges>,
     /// The positions of the deleted objects that are asked for, by the hashes of their keys.
@@ -67,7 +67,7 @@ impl<'a> PlanReview<'a> {
         skipped: &'a SkippedChecks,
         only_missing: bool,
     ) -> Result<PlanReview<'a>, Failure> {
-        let judge = Judge::new(selection, states, skipped, only_missing);
+        let judge = ChangeJudge::new(selection, states, skipped, only_missing);
         judge.check_named(states.1, true)?;
         let (graph, registries, returning, doomed, occupied, services, encrypted, unclaimed) = Default::default();
         Ok(PlanReview { judge, graph, registries, returning, doomed, occupied, services, encrypted, unclaimed })
@@ -75,8 +75,8 @@ impl<'a> PlanReview<'a> {
 
     /// Adds a change of a selected key to the plan.
     pub(crate) fn add(&mut self, plan: &mut Plan<'_>, change: &Change) -> Result<(), Failure> {
-        let subject = Subject::of(self.judge.selection, change);
-        if self.judge.only_missing && change.mod_revision != 0 && !subject.as_ref().is_some_and(Subject::returns) {
+        let subject = ObjectChange::of(self.judge.selection, change);
+        if self.judge.only_missing && change.mod_revision != 0 && !subject.as_ref().is_some_and(ObjectChange::returns) {
             return Ok(());
         }
         self.judge.selection.kubernetes.check_in_no_other(&change.key)?;
@@ -207,7 +207,7 @@ impl<'a> PlanReview<'a> {
         &mut self,
         plan: &mut Plan<'_>,
         position: usize,
-        subject: &Subject<'_>,
+        subject: &ObjectChange<'_>,
         key: &Bytes,
     ) -> Result<(), Failure> {
         plan.set_replaceable(position, subject.is_replaceable());
@@ -218,8 +218,8 @@ impl<'a> PlanReview<'a> {
             plan.leave(position, why, subject.key.is_container() && labels(&subject.old) == labels(&subject.now));
         }
         match if plan.writes(position) { self.judge.verdict(subject)? } else { None } {
-            Some(Verdict::Leave(why)) => plan.leave(position, why, false),
-            Some(Verdict::Faulty(why)) => plan.faults.push((position, why)),
+            Some(RuleVerdict::Leave(why)) => plan.leave(position, why, false),
+            Some(RuleVerdict::Faulty(why)) => plan.faults.push((position, why)),
             None => {}
         }
         if subject.old.iter().chain(&subject.now).all(StoredValue::is_foreign) {
@@ -303,7 +303,7 @@ impl<'a> PlanReview<'a> {
             if let Some((key, owner)) = self.judge.selection.kubernetes.locate(&key).zip(owner) {
                 self.graph.add_present(key, &owner);
             }
-            Ok(true)
+            true
         })?;
         Ok(endpoints)
     }
@@ -311,7 +311,8 @@ impl<'a> PlanReview<'a> {
     /// Adds a dependent that was not selected.
     fn adopt(&mut self, plan: &mut Plan<'_>, position: usize) -> Result<(), Failure> {
         let change = plan.relate(position)?;
-        Subject::of(self.judge.selection, &change).map_or(Ok(()), |it| self.admit(plan, position, &it, &change.key))
+        ObjectChange::of(self.judge.selection, &change)
+            .map_or(Ok(()), |it| self.admit(plan, position, &it, &change.key))
     }
 
     fn leave_dangling(&self, plan: &mut Plan<'_>) -> Result<(), Failure> {
@@ -349,13 +350,14 @@ impl<'a> PlanReview<'a> {
                     .then(|| (position, key, StoredValue::of(&old.unwrap_or_default().value, true))),
             );
         }
-        let wanted = Vec::from_iter(written.iter().filter_map(|(_, _, value)| value.object()).flat_map(Allocation::of));
+        let wanted =
+            Vec::from_iter(written.iter().filter_map(|(_, _, value)| value.object()).flat_map(ServiceAllocation::of));
         if wanted.is_empty() {
             return Ok(());
         }
         services::reserve(client, registry, &wanted)?;
         // The API server may have given one away since the plan was made.
-        let taken = Allocations::read(&State::Cluster(client, 0), registry, &|_, _| true)?;
+        let taken = AllocationHolders::read(&State::Cluster(client, 0), registry, &|_, _| true)?;
         for (position, key, value) in written.iter().filter(|_| !self.judge.skipped.has(rules::ADDRESSES)) {
             let both = self.judge.selection.kubernetes.locate(key).zip(value.object());
             let conflict = both.and_then(|(key, service)| taken.conflict(key.object, service));

@@ -9,7 +9,7 @@ use super::super::selection::Selection;
 use super::super::shown;
 use super::super::states::{Change, State};
 use super::scope::{DEFINITIONS, RegistryKey};
-use super::services::{self, Allocations};
+use super::services::{self, AllocationHolders};
 use crate::commands::snapshot::failed;
 use crate::flags::{Flag, Flags, Kind, flag};
 use crate::kubernetes::value::{KubernetesObject, StoredValue};
@@ -24,13 +24,13 @@ pub(crate) const SKIP: Flag = flag(
 pub(crate) const SKIP_DELETION: Flag =
     flag("skip-deletion-check", Kind::Bool, "false", "the same as --skip-check=deletion");
 
-pub(super) const DELETION: &str = "deletion";
+pub(crate) const DELETION: &str = "deletion";
 pub(super) const ADDRESSES: &str = "addresses";
 /// These two concern the plan as a whole.
 pub(super) const OWNERS: &str = "owners";
 pub(super) const CONTROLLERS: &str = "controllers";
 
-type Rule = fn(&mut Judge<'_>, &Subject<'_>) -> Result<Option<Verdict>, Failure>;
+type Rule = fn(&mut ChangeJudge<'_>, &ObjectChange<'_>) -> Result<Option<RuleVerdict>, Failure>;
 
 /// Each rule has the name under which it can be skipped. The first verdict counts.
 const RULES: [(&str, Rule); 8] = [
@@ -53,14 +53,14 @@ const WAIT: &str = "is Terminating: Kubernetes would delete what returns. Wait u
 pub(crate) struct SkippedChecks(Vec<String>);
 
 /// Why a change cannot be made as the user expects.
-pub(super) enum Verdict {
+pub(super) enum RuleVerdict {
     Leave(String),
     /// The object returns, but will not work.
     Faulty(String),
 }
 
 /// One change of a key in a registry.
-pub(super) struct Subject<'a> {
+pub(super) struct ObjectChange<'a> {
     pub key: RegistryKey<'a>,
     pub old: Option<StoredValue>,
     pub now: Option<StoredValue>,
@@ -69,7 +69,7 @@ pub(super) struct Subject<'a> {
 }
 
 /// Applies the rules, and keeps what they have read.
-pub(super) struct Judge<'a> {
+pub(super) struct ChangeJudge<'a> {
     pub selection: &'a Selection,
     pub old: &'a State<'a>,
     /// The state for which the plan is made.
@@ -81,7 +81,7 @@ pub(super) struct Judge<'a> {
     containers: HashMap<Bytes, bool>,
     /// By the prefix of a resource and an old value's provider: the verdict.
     providers: HashMap<(Bytes, Option<String>), Option<String>>,
-    allocations: HashMap<Vec<u8>, Allocations>,
+    allocations: HashMap<Vec<u8>, AllocationHolders>,
     /// The versions of the definitions that will exist, if they can be read.
     versions: HashMap<Bytes, Option<Vec<String>>>,
 }
@@ -104,31 +104,32 @@ impl SkippedChecks {
         self.0.iter().any(|skipped| skipped == name)
     }
 
-    pub(crate) fn has_deletion(&self) -> bool {
-        self.has(DELETION)
-    }
-
     /// The flag for a printed command, and a blank. May be empty.
     pub(crate) fn flag(&self) -> String {
         if self.0.is_empty() { String::new() } else { format!("--{}={} ", SKIP.name, self.0.join(",")) }
     }
 }
 
-impl<'a> Subject<'a> {
-    pub(super) fn of(selection: &Selection, change: &'a Change) -> Option<Subject<'a>> {
+impl<'a> ObjectChange<'a> {
+    pub(super) fn of(selection: &Selection, change: &'a Change) -> Option<ObjectChange<'a>> {
         let key = selection.kubernetes.locate(&change.key)?;
         let old = change.old.as_ref().map(|old| StoredValue::of(&old.value, true));
         let now = (change.mod_revision != 0).then(|| StoredValue::of(&change.value, true));
-        Some(Subject::new(key, old, now, change.is_recreated))
+        Some(ObjectChange::new(key, old, now, change.is_recreated))
     }
 
-    fn new(key: RegistryKey<'a>, old: Option<StoredValue>, now: Option<StoredValue>, has_new_key: bool) -> Subject<'a> {
+    fn new(
+        key: RegistryKey<'a>,
+        old: Option<StoredValue>,
+        now: Option<StoredValue>,
+        has_new_key: bool,
+    ) -> ObjectChange<'a> {
         // An undo makes a key anew, too, so only the UID is certain.
         let is_recreated = match old.as_ref().zip(now.as_ref()) {
             Some((StoredValue::Object(old), StoredValue::Object(now))) => old.metadata.uid != now.metadata.uid,
             both => has_new_key && both.is_some_and(|(old, _)| !old.is_foreign()),
         };
-        Subject { key, old, now, is_recreated }
+        ObjectChange { key, old, now, is_recreated }
     }
 
     pub(super) fn old_object(&self) -> Option<&KubernetesObject> {
@@ -159,31 +160,31 @@ impl<'a> Subject<'a> {
             (b"configmaps", b"kube-root-ca.crt") | (b"events", _) => true,
             // Those of a Service without a selector are written by hand, and name no pods.
             (b"services/endpoints", _) => object.is_some_and(|it| {
-                let labels = &it.tree()["metadata"];
-                labels["labels"]["endpoints.kubernetes.io/managed-by"].is_string()
-                    || labels["annotations"]["endpoints.kubernetes.io/last-change-trigger-time"].is_string()
+                let metadata = &it.tree()["metadata"];
+                metadata["labels"]["endpoints.kubernetes.io/managed-by"].is_string()
+                    || metadata["annotations"]["endpoints.kubernetes.io/last-change-trigger-time"].is_string()
             }),
             _ => false,
         }
     }
 }
 
-impl<'a> Judge<'a> {
+impl<'a> ChangeJudge<'a> {
     pub(super) fn new(
         selection: &'a Selection,
         (old, now): (&'a State<'a>, &'a State<'a>),
         skipped: &'a SkippedChecks,
         only_missing: bool,
-    ) -> Judge<'a> {
+    ) -> ChangeJudge<'a> {
         let (containers, providers, allocations, versions) = Default::default();
-        Judge { selection, old, now, skipped, only_missing, containers, providers, allocations, versions }
+        ChangeJudge { selection, old, now, skipped, only_missing, containers, providers, allocations, versions }
     }
 
     /// Fails if the whole undo must not run.
-    pub(super) fn verdict(&mut self, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+    pub(super) fn verdict(&mut self, subject: &ObjectChange<'_>) -> Result<Option<RuleVerdict>, Failure> {
         for (name, rule) in RULES.into_iter().filter(|(name, _)| !self.skipped.has(name)) {
             match rule(self, subject)? {
-                Some(Verdict::Leave(why)) => return Ok(Some(Verdict::Leave(overridable(&why, name)))),
+                Some(RuleVerdict::Leave(why)) => return Ok(Some(RuleVerdict::Leave(overridable(&why, name)))),
                 None => {}
                 faulty => return Ok(faulty),
             }
@@ -225,8 +226,8 @@ impl<'a> Judge<'a> {
         let now = read(self.now)?;
         let changes = self.selection.has(key) && (now.is_none() || !self.only_missing);
         let Some(place) = self.selection.kubernetes.locate(key).filter(|_| changes) else { return Ok(now) };
-        let subject = Subject::new(place, read(self.old)?, now, false);
-        Ok(if let Some(Verdict::Leave(_)) = self.verdict(&subject)? { subject.now } else { subject.old })
+        let subject = ObjectChange::new(place, read(self.old)?, now, false);
+        Ok(if let Some(RuleVerdict::Leave(_)) = self.verdict(&subject)? { subject.now } else { subject.old })
     }
 
     /// The namespaces and definitions that the changes are in.
@@ -244,7 +245,7 @@ fn refusal(container: &[u8], why: &str) -> Failure {
 }
 
 /// Kubernetes empties a container that is Terminating, and never cleans up in one that is gone.
-fn container_is_gone(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+fn container_is_gone(judge: &mut ChangeJudge<'_>, subject: &ObjectChange<'_>) -> Result<Option<RuleVerdict>, Failure> {
     for key in subject.key.containers() {
         if !judge.containers.contains_key(&key) {
             // The user may have no right to read this key.
@@ -258,40 +259,42 @@ fn container_is_gone(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Opt
         }
         if judge.containers[&key] && subject.returns() {
             let flag = judge.selection.kubernetes.locate(&key).map(RegistryKey::flag).unwrap_or_default();
-            return Ok(Some(Verdict::Leave(format!("it belongs to {}, which is gone; undo {flag}", shown(&key)))));
+            return Ok(Some(RuleVerdict::Leave(format!("it belongs to {}, which is gone; undo {flag}", shown(&key)))));
         }
     }
     Ok(None)
 }
 
 /// Controllers finish a deletion that they have seen, and begin again one that returns.
-fn is_terminating(_: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+fn is_terminating(_: &mut ChangeJudge<'_>, subject: &ObjectChange<'_>) -> Result<Option<RuleVerdict>, Failure> {
     let RegistryKey { object, .. } = subject.key;
     if subject.old.as_ref().is_some_and(StoredValue::is_terminating) {
         if subject.key.is_container() {
             return Err(refusal(&subject.key.beside(object.resource, object.name), WAS_TERMINATING));
         }
-        return Ok(Some(Verdict::Leave(format!("it {WAS_TERMINATING}"))));
+        return Ok(Some(RuleVerdict::Leave(format!("it {WAS_TERMINATING}"))));
     }
     let Some(now) = subject.now.as_ref().filter(|now| now.is_terminating()).and_then(StoredValue::object) else {
         return Ok(None);
     };
     let finalizers = &now.metadata.finalizers;
     let only_waits = !finalizers.is_empty() && finalizers.iter().all(|name| PROTECTIONS.contains(&name.as_str()));
-    Ok((!only_waits).then(|| Verdict::Leave(format!("it {WAIT}"))))
+    Ok((!only_waits).then(|| RuleVerdict::Leave(format!("it {WAIT}"))))
 }
 
 /// A finalizer protects something outside the store, such as a volume.
-fn has_finalizers(_: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+fn has_finalizers(_: &mut ChangeJudge<'_>, subject: &ObjectChange<'_>) -> Result<Option<RuleVerdict>, Failure> {
     Ok(subject.removed_object().filter(|now| !now.metadata.finalizers.is_empty()).map(|now| {
         let names = printable(now.metadata.finalizers.join(", ").as_bytes());
-        Verdict::Leave(format!("the present object is newer, and has the finalizer {names}. Delete it with kubectl"))
+        RuleVerdict::Leave(format!(
+            "the present object is newer, and has the finalizer {names}. Delete it with kubectl"
+        ))
     }))
 }
 
 /// One value that an API server cannot decrypt keeps it from listing the resource, and from becoming ready. Only a
 /// present value shows that a key is still configured. That holds for `identity`, which stores plain values, too.
-fn key_is_retired(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+fn key_is_retired(judge: &mut ChangeJudge<'_>, subject: &ObjectChange<'_>) -> Result<Option<RuleVerdict>, Failure> {
     let provider =
         |value: &StoredValue| if let StoredValue::Encrypted(name) = value { Some(name.clone()) } else { None };
     let Some(wanted) = subject.old.as_ref().filter(|old| !old.is_foreign()).map(provider) else { return Ok(None) };
@@ -324,11 +327,11 @@ fn key_is_retired(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option
         let advice = "An API server whose EncryptionConfiguration cannot read it fails";
         judge.providers.insert(question.clone(), why.map(|why| format!("{why}. {advice}")));
     }
-    Ok(judge.providers[&question].clone().map(Verdict::Leave))
+    Ok(judge.providers[&question].clone().map(RuleVerdict::Leave))
 }
 
 /// The API server may have given a deleted Service's port or address to another one.
-fn address_is_taken(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+fn address_is_taken(judge: &mut ChangeJudge<'_>, subject: &ObjectChange<'_>) -> Result<Option<RuleVerdict>, Failure> {
     let Some(wanted) = subject.old_object().filter(|_| subject.key.object.resource == services::RESOURCE) else {
         return Ok(None);
     };
@@ -338,14 +341,14 @@ fn address_is_taken(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Opti
         let stays = |key: &[u8], service: &KubernetesObject| {
             judge.only_missing || !judge.selection.has(key) || !service.metadata.finalizers.is_empty()
         };
-        let allocations = Allocations::read(judge.now, registry, &stays)?;
+        let allocations = AllocationHolders::read(judge.now, registry, &stays)?;
         judge.allocations.insert(registry.to_vec(), allocations);
     }
-    Ok(judge.allocations[registry].conflict(subject.key.object, wanted).map(Verdict::Leave))
+    Ok(judge.allocations[registry].conflict(subject.key.object, wanted).map(RuleVerdict::Leave))
 }
 
 /// One object in a version that its definition lacks keeps the API server from listing the resource.
-fn version_is_unknown(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+fn version_is_unknown(judge: &mut ChangeJudge<'_>, subject: &ObjectChange<'_>) -> Result<Option<RuleVerdict>, Failure> {
     let versions_of = |definition: &KubernetesObject| {
         let tree = definition.tree();
         let names = tree["spec"]["versions"].as_array()?.iter().filter_map(|version| version["name"].as_str());
@@ -355,7 +358,7 @@ fn version_is_unknown(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Op
     let key = subject.key.beside(DEFINITIONS, &name);
     let (stored, known) = if subject.key.is_container() {
         // Its objects stay as they are, unless the flags name them with it.
-        let now = subject.now.as_ref().and_then(StoredValue::object).filter(|_| !judge.selection.kubernetes.has(&key));
+        let now = subject.present_object().filter(|_| !judge.selection.kubernetes.has(&key));
         let stored = now.and_then(|now| serde_json::from_value(now.tree()["status"]["storedVersions"].take()).ok());
         (stored.unwrap_or_default(), versions_of(old))
     } else {
@@ -367,20 +370,27 @@ fn version_is_unknown(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Op
     };
     Ok(known.and_then(|known| stored.into_iter().find(|version| !known.contains(version))).map(|version| {
         let advice = "Add that version to the definition, or convert the object with get --decode and kubectl";
-        Verdict::Leave(format!("{} would lack the stored version {}. {advice}", shown(&key), shown(version.as_bytes())))
+        RuleVerdict::Leave(format!(
+            "{} would lack the stored version {}. {advice}",
+            shown(&key),
+            shown(version.as_bytes())
+        ))
     }))
 }
 
 /// The controller of EndpointSlices stops updating one whose generation has gone down. It repairs the slice by itself.
-fn is_tracked_by_generation(_: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+fn is_tracked_by_generation(
+    _: &mut ChangeJudge<'_>,
+    subject: &ObjectChange<'_>,
+) -> Result<Option<RuleVerdict>, Failure> {
     let is_overwritten =
         subject.key.object.resource == b"endpointslices" && subject.old.is_some() && !subject.returns();
     Ok((is_overwritten && subject.is_replaceable())
-        .then(|| Verdict::Leave("its controller keeps it up to date".to_owned())))
+        .then(|| RuleVerdict::Leave("its controller keeps it up to date".to_owned())))
 }
 
 /// Such a claim returns all the same. Otherwise a StatefulSet would get a new one, and start with an empty disk.
-fn volume_is_gone(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option<Verdict>, Failure> {
+fn volume_is_gone(judge: &mut ChangeJudge<'_>, subject: &ObjectChange<'_>) -> Result<Option<RuleVerdict>, Failure> {
     let is_claim = subject.key.object.resource == b"persistentvolumeclaims" && subject.returns();
     let Some(claim) = subject.old_object().filter(|_| is_claim) else { return Ok(None) };
     let tree = claim.tree();
@@ -399,5 +409,5 @@ fn volume_is_gone(judge: &mut Judge<'_>, subject: &Subject<'_>) -> Result<Option
         }
         Some(_) => return Ok(None),
     };
-    Ok(Some(Verdict::Faulty(format!("the claim returns, but its volume {} {why}", shown(&key)))))
+    Ok(Some(RuleVerdict::Faulty(format!("the claim returns, but its volume {} {why}", shown(&key)))))
 }

@@ -28,13 +28,13 @@ const ATTEMPTS: usize = 20;
 
 /// What only one Service can have.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Allocation {
+pub(super) enum ServiceAllocation {
     NodePort(u64),
     Address(IpAddr),
 }
 
 /// The Services that have each port and address, as `NAMESPACE/NAME`.
-pub(super) struct Allocations(HashMap<Allocation, Vec<Bytes>>);
+pub(super) struct AllocationHolders(HashMap<ServiceAllocation, Vec<Bytes>>);
 
 /// The stored form of a bitmap, after its first four bytes.
 #[derive(Message)]
@@ -57,14 +57,14 @@ struct RangeAllocation {
     bits: Vec<u8>,
 }
 
-impl Allocation {
-    pub(super) fn of(service: &KubernetesObject) -> Vec<Allocation> {
+impl ServiceAllocation {
+    pub(super) fn of(service: &KubernetesObject) -> Vec<ServiceAllocation> {
         let spec = &service.tree()["spec"];
         let list = |name: &str| spec[name].as_array().into_iter().flatten();
         let ports = list("ports").map(|port| &port["nodePort"]).chain([&spec["healthCheckNodePort"]]);
-        let ports = ports.filter_map(|port| port.as_u64().filter(|port| *port > 0)).map(Allocation::NodePort);
+        let ports = ports.filter_map(|port| port.as_u64().filter(|port| *port > 0)).map(ServiceAllocation::NodePort);
         let addresses = list("clusterIPs").chain([&spec["clusterIP"]]);
-        ports.chain(addresses.filter_map(|it| it.as_str()?.parse().ok()).map(Allocation::Address)).collect()
+        ports.chain(addresses.filter_map(|it| it.as_str()?.parse().ok()).map(ServiceAllocation::Address)).collect()
     }
 
     /// Its position in the bitmap of a range. The first address of a network has none.
@@ -74,12 +74,12 @@ impl Allocation {
             IpAddr::V6(address) => (address.to_bits(), 128),
         };
         let offset = match self {
-            Allocation::NodePort(port) => {
+            ServiceAllocation::NodePort(port) => {
                 let (first, last) = range.split_once('-')?;
                 let (first, last) = (first.parse().ok()?, last.parse().ok()?);
                 (first..=last).contains(&port).then(|| u128::from(port - first))?
             }
-            Allocation::Address(address) => {
+            ServiceAllocation::Address(address) => {
                 let (network, length) = range.split_once('/')?;
                 let ((address, width), (network, their_width)) = (number(address), number(network.parse().ok()?));
                 let host_bits = u32::checked_sub(width, length.parse().ok()?).filter(|_| width == their_width)?;
@@ -90,38 +90,40 @@ impl Allocation {
     }
 }
 
-impl fmt::Display for Allocation {
+impl fmt::Display for ServiceAllocation {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Allocation::NodePort(port) => write!(out, "node port {port}"),
-            Allocation::Address(address) => write!(out, "address {address}"),
+            ServiceAllocation::NodePort(port) => write!(out, "node port {port}"),
+            ServiceAllocation::Address(address) => write!(out, "address {address}"),
         }
     }
 }
 
-impl Allocations {
+impl AllocationHolders {
     /// Reads those Services of a registry for which `counts` is true.
     pub(super) fn read(
         state: &State<'_>,
         registry: &[u8],
         counts: &dyn Fn(&[u8], &KubernetesObject) -> bool,
-    ) -> Result<Allocations, Failure> {
+    ) -> Result<AllocationHolders, Failure> {
         let prefix = [registry, RESOURCE, b"/"].concat();
         let mut holders = HashMap::<_, Vec<Bytes>>::new();
         state.for_each_value(&prefix, &mut |KeyValue { key, value, .. }| {
             if let Some(service) = StoredValue::of(&value, true).object().filter(|service| counts(&key, service)) {
                 let name = Bytes::copy_from_slice(&key[prefix.len()..]);
-                Allocation::of(service).into_iter().for_each(|one| holders.entry(one).or_default().push(name.clone()));
+                ServiceAllocation::of(service)
+                    .into_iter()
+                    .for_each(|one| holders.entry(one).or_default().push(name.clone()));
             }
             true
         })?;
-        Ok(Allocations(holders))
+        Ok(AllocationHolders(holders))
     }
 
     /// Names a port or an address of this Service that another one has.
     pub(super) fn conflict(&self, key: ObjectKey<'_>, service: &KubernetesObject) -> Option<String> {
         let name = [key.namespace.unwrap_or_default(), b"/", key.name].concat();
-        Allocation::of(service).into_iter().find_map(|wanted| {
+        ServiceAllocation::of(service).into_iter().find_map(|wanted| {
             let holder = self.0.get(&wanted)?.iter().find(|holder| **holder != name)?;
             Some(format!("the Service {} has its {wanted} now", shown(holder)))
         })
@@ -129,10 +131,10 @@ impl Allocations {
 }
 
 /// Marks ports and addresses as taken. A bitmap that is encrypted is left to the API server's repair.
-pub(super) fn reserve(client: &Client, registry: &[u8], allocations: &[Allocation]) -> Result<(), Failure> {
+pub(super) fn reserve(client: &Client, registry: &[u8], allocations: &[ServiceAllocation]) -> Result<(), Failure> {
     'bitmaps: for key in BITMAPS.map(|name| Bytes::from([registry, name.as_bytes()].concat())) {
         for _ in 0..ATTEMPTS {
-            let Some(kv) = State::Cluster(client, 0).get(std::slice::from_ref(&key))?.pop().flatten() else {
+            let Some(kv) = State::Cluster(client, 0).get_one(&key)? else {
                 continue 'bitmaps;
             };
             let Some(value) = with_bits(&kv.value, allocations) else { continue 'bitmaps };
@@ -149,7 +151,7 @@ pub(super) fn reserve(client: &Client, registry: &[u8], allocations: &[Allocatio
 }
 
 /// `None` if no bit is missing.
-fn with_bits(stored: &[u8], allocations: &[Allocation]) -> Option<Bytes> {
+fn with_bits(stored: &[u8], allocations: &[ServiceAllocation]) -> Option<Bytes> {
     let (magic, rest) = stored.split_at_checked(4).filter(|(magic, _)| magic == b"k8s\0")?;
     let mut envelope = Envelope::decode(rest).ok()?;
     let RangeAllocation { range, bits, .. } = &mut envelope.bitmap;

@@ -7,7 +7,7 @@ use lockstep_proto::mvccpb::KeyValue;
 
 use super::super::states::{self, Change, Values};
 use super::ownership::hash;
-use super::rules::{Judge, Subject};
+use super::rules::{ChangeJudge, ObjectChange};
 use super::scope::RegistryKey;
 use crate::Failure;
 use crate::commands::difference::says;
@@ -68,9 +68,9 @@ impl RegistrySurvey<'_> {
     /// `take` gets the changes within reach.
     pub(super) fn run(
         &self,
-        judge: &Judge<'_>,
+        judge: &ChangeJudge<'_>,
         stages: &mut Stages,
-        take: &mut dyn FnMut(&Change, &Subject<'_>) -> Result<(), Failure>,
+        take: &mut dyn FnMut(&Change, &ObjectChange<'_>) -> Result<(), Failure>,
     ) -> Result<SurveyFindings, Failure> {
         let RegistrySurvey { registry, reach, unknown_owners, doomed } = *self;
         let (selection, mut found) = (judge.selection, SurveyFindings::default());
@@ -91,7 +91,7 @@ impl RegistrySurvey<'_> {
             has_changed && (reach.is_everywhere || reach.has_namespace_of(place)) && !selection.has(key)
         };
         let mut take_objects = |changes: Vec<Change>| {
-            let mut subjects = changes.iter().filter_map(|it| Some((it, Subject::of(selection, it)?)));
+            let mut subjects = changes.iter().filter_map(|it| Some((it, ObjectChange::of(selection, it)?)));
             subjects.try_for_each(|(change, it)| take(change, &it))
         };
         let (ranges, both) = (vec![widen(registry, None, true, false)], (judge.old, judge.now));
