@@ -19,6 +19,8 @@ SEEDS ?= 1..500
 # The architectures and cargo's profile of `make dist`.
 ARCHES ?= amd64 arm64
 DIST_PROFILE ?= dist
+# The commit of `make previous-release`: by default the release that the upgrade tests use.
+PREVIOUS ?= $(shell sed -n 's/^build_released \([0-9a-f]*\) .*/\1/p' .ci/oracles | tail -n 1)
 
 # Where cargo leaves the programs.
 BUILT = $(or $(CARGO_TARGET_DIR),target)
@@ -54,7 +56,7 @@ endef
 .DEFAULT_GOAL := help
 # The targets share files, and cargo uses all cores anyway.
 .NOTPARALLEL:
-.PHONY: help run debug-programs build quick lint test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-procedures conformance-kubernetes conformance-applications conformance-restore test-monitoring test-power fmt docs bench bench-breadth bench-control-plane bench-kubernetes bench-ageing bench-large bench-neighbours bench-replicas bench-sweep bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-check sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-crates test-helm check-macos proto kubernetes-schema fuzz fuzz-check audit clean
+.PHONY: help run debug-programs build quick lint test test-all test-rest all-tests soak skips conformance conformance-etcd conformance-full conformance-procedures conformance-kubernetes conformance-applications conformance-restore test-monitoring test-power fmt docs bench bench-breadth bench-control-plane bench-kubernetes bench-values previous-release bench-ageing bench-large bench-neighbours bench-replicas bench-sweep bench-worst bench-streams bench-ops bench-move bench-archive bench-failover lab gallery all-programs sim-build sim-check sim-path sim-for-tests sim-test chaos mutants blind install programs package test-package image test-image dist test-dist test-crates test-helm check-macos proto kubernetes-schema fuzz fuzz-check audit clean
 
 help:
 	@awk -F ':.*## ' '/^##@ / { printf "%s%s:\n", gap, substr($$0, 5); gap = "\n" } \
@@ -243,6 +245,10 @@ bench-kubernetes: programs ## compare under the requests of Kubernetes, about 35
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench kubernetes $(ARGS)
 
+bench-values: programs ## compare the cost of real objects, about three minutes (ARGS="--only pods,pages"; ARGS=--tenfold)
+	$(CARGO) build --release -p lockstep-bench
+	$(BUILT)/release/lockstep-bench values $(ARGS)
+
 bench-ageing: programs ## compare memory and upkeep with ten million keys, about six minutes (ARGS="--only churn")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench ageing $(ARGS)
@@ -286,6 +292,14 @@ bench-archive: programs ## the archive's lost time, restore, undo and cost, abou
 bench-failover: programs ## compare what clients notice of a lost leader or link, about 14 minutes (ARGS="--only kill")
 	$(CARGO) build --release -p lockstep-bench
 	$(BUILT)/release/lockstep-bench failover $(ARGS)
+
+# With that release's own profile and dependencies. `tar -m` dates the files now, so that cargo notices another commit.
+previous-release: ## build the last release, for a benchmark's ARGS="--previous target/previous/dist/lockstepd"
+	rm -rf target/previous/source && mkdir -p target/previous/source
+	git archive -o target/previous/source.tar $(PREVIOUS)
+	tar -xmf target/previous/source.tar -C target/previous/source
+	$(CARGO) build --locked --profile dist --manifest-path target/previous/source/Cargo.toml \
+		--target-dir target/previous --bin lockstepd --bin lockstepctl --example embed
 
 ##@ Packages and images
 

@@ -18,6 +18,7 @@ pub type Failure = Cow<'static, str>;
 
 pub const PUT: &str = "/etcdserverpb.KV/Put";
 pub const RANGE: &str = "/etcdserverpb.KV/Range";
+pub const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 pub const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
 pub const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
 pub const TXN: &str = "/etcdserverpb.KV/Txn";

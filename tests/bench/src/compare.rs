@@ -51,6 +51,7 @@ pub struct Results {
     pub failures: Vec<String>,
 }
 
+#[derive(Clone)]
 pub struct Side {
     pub name: String,
     pub program: PathBuf,
@@ -70,6 +71,17 @@ pub struct Plan {
     /// Whether only the fsyncs of the leader are delayed.
     pub slow_leader: bool,
     dir: PathBuf,
+}
+
+impl Side {
+    pub fn is_lockstep(&self) -> bool {
+        self.program.ends_with("lockstepd")
+    }
+
+    /// The program beside the server that has the commands of `etcdctl` or `etcdutl`.
+    pub fn tool(&self, of_etcd: &str) -> PathBuf {
+        self.program.with_file_name(if self.is_lockstep() { "lockstepctl" } else { of_etcd })
+    }
 }
 
 pub fn main(args: Args) -> Result<bool, String> {
@@ -95,19 +107,21 @@ pub fn sides(args: &mut Args) -> Result<[Side; 2], String> {
     Ok([side(args, "--a", oracle()?)?, side(args, "--b", lockstepd())?])
 }
 
-/// Reads `--servers`, a list of any length, or else the options of [`sides`].
+/// Reads `--servers`, a list of any length. Otherwise reads those of [`sides`], and `--previous` between them.
 pub fn servers(args: &mut Args) -> Result<Vec<Side>, String> {
-    match args.text("--servers")? {
-        Some(list) => list.split(',').map(server).collect(),
-        None => Ok(sides(args)?.into()),
+    if let Some(list) = args.text("--servers")? {
+        return list.split(',').map(|text| server("--servers", text)).collect();
     }
+    let [a, b] = sides(args)?;
+    let previous = args.text("--previous")?.map(|path| server("--previous", &format!("previous={path}")));
+    Ok([Some(a), previous.transpose()?, Some(b)].into_iter().flatten().collect())
 }
 
-fn server(text: &str) -> Result<Side, String> {
-    let (name, program) = text.split_once('=').ok_or_else(|| format!("--servers {text:?}: expected NAME=PATH"))?;
+fn server(flag: &str, text: &str) -> Result<Side, String> {
+    let (name, program) = text.split_once('=').ok_or_else(|| format!("{flag} {text:?}: expected NAME=PATH"))?;
     let program = PathBuf::from(program);
     if !program.is_file() {
-        return Err(format!("--servers: there is no program {}", program.display()));
+        return Err(format!("{flag}: there is no program {}", program.display()));
     }
     Ok(Side { name: name.to_owned(), program, has_users: false })
 }

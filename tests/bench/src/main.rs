@@ -63,6 +63,7 @@ usage: lockstep-bench load    [--endpoints HOST:PORT,...] [--leader] [options]
        lockstep-bench compare [--a ETCD] [--b LOCKSTEPD] [options]
        lockstep-bench control-plane [--servers NAME=PATH,...] [--only LIST] [--cores LIST]
        lockstep-bench kubernetes [--a ETCD] [--b LOCKSTEPD] [--only LIST]
+       lockstep-bench values  [--a ETCD] [--b LOCKSTEPD] [--only LIST] [--percent N] [--tenfold]
        lockstep-bench ageing  [--servers NAME=PATH,...] [--keys N] [--only LIST]
        lockstep-bench large   [--b LOCKSTEPD] [--gigabytes N] [--only LIST]
        lockstep-bench neighbours [--a ETCD] [--b LOCKSTEPD] [--only LIST]
@@ -75,6 +76,10 @@ usage: lockstep-bench load    [--endpoints HOST:PORT,...] [--leader] [options]
        lockstep-bench archive [--b LOCKSTEPD] [--only LIST]
        lockstep-bench failover [--a ETCD] [--b LOCKSTEPD] [--only LIST] [--rounds N]
        lockstep-bench echo    [--listen HOST:PORT] [--log FILE [--lead | --follow HOST:PORT]]
+
+breadth, control-plane, kubernetes, values, ageing, neighbours, streams and ops also measure further servers:
+  --previous PATH      the previous release, between A and B (`make previous-release` builds it)
+  --servers LIST       of NAME=PATH, in place of all these; the last is compared with the others
 
 load: one run against servers that are up; prints JSON
   --endpoints LIST     client addresses (127.0.0.1:2379); connections go round robin over them
@@ -117,9 +122,8 @@ compare: starts A and B in turn on the same disk, round after round; prints Mark
 control-plane: three members with mutual TLS, and 60 connections of etcd's Go client to each, all with a watch; the
 servers in turn, on imitated cores; needs Go and cc; prints Markdown, and exits with 1 if an event is missing
   --a --b --a-name --b-name --dir   as above
-  --servers LIST       of NAME=PATH, in place of A and B; the last is compared with each of the others
   --only LIST          of idle, reads-500, writes-10,writes-100,writes-500 (a second; also other rates), page (lists in
-                       pages of 500 pods), paged-lists,long-lists (four at once on one connection, in pages or 12.5 MB
+                       pages of 500 pods), paged-lists,long-lists (four at once on one connection, in pages or 13 MB
                        at a time, and a light client on another)
   --cores LIST         that the servers see (2,64)
   --rounds N           (3)   --seconds S: of each row, and half of that for lists (5)
@@ -135,12 +139,23 @@ kubernetes: the requests of Kubernetes; A and B in turn, a fresh cluster each ti
                        (the CPU and disk of the costs)
   --go-client          send the requests of costs, requests and encrypted through etcd's Go client; needs Go
   --shapes VERSION     the requests of Kubernetes 1.37 or 1.38 (1.37)
-  --keys N             objects of 2.5 KB, for the costs (200000)   --tenfold: B with these, and with ten times as many
+  --keys N             pods, for the costs (100000)   --tenfold: B with these, and with ten times as many
   --nodes N            where the search begins (8000)   --pods N: for each node (1)   --seconds S: of each try (30)
 
-ageing: memory and the CPU of upkeep, for one member without fsync; the servers in turn; prints Markdown
+values: the CPU time of reads, writes and upkeep with objects in real shapes, for one member; prints Markdown, and at
+the end the ratios beside their goals. etcdctl, etcdutl and lockstepctl are looked for beside the servers
   --a --b --a-name --b-name --dir   as above
-  --servers LIST       of NAME=PATH, in place of A and B; ratios are to the first program that is not named etcd
+  --only LIST          of the shapes pods,nodes,custom,crds,helm,encrypted,routes, and of the rows create,file,get,
+                       pages,stream,one-answer (lists), hash,save,restore,update,resume (a watch with previous values),
+                       memory,join,defrag,defrag-offline. If it names no shape, or no row, all of those run
+  --percent N          scales the objects, of which each shape has about 35 MB, and routes 15 (100)
+  --tenfold            B with these, and with ten times as many
+  --rounds N           of each row but create and update (3)   --seed N: for the objects (1)
+  --dump FILE          measures nothing, but writes the objects as lines of JSON, with key and value in base64
+
+ageing: memory and the CPU of upkeep, for one member without fsync; the servers in turn; prints Markdown, with ratios to
+the first program that is not named etcd
+  --a --b --a-name --b-name --dir   as above
   --only LIST          of heap,start,count,reads,compaction,puts (these share one full store), deletion,churn, and
                        leases (the heap of keys with a lease each), which only runs if it is named
   --keys N             of the full store, with values of 32 B (10000000)   --etcd-keys N: at most, for etcd (1000000)
@@ -151,7 +166,7 @@ large: upkeep of three members with kubeadm's flags, under 200 writes/s and prob
 with cgroup v1 for the limits; prints a row for each phase, and exits with 1 if a write or a probe has failed
   --b --dir            as above; the data stays in DIR/large, and the next run continues with it
   --ctl PATH           lockstepctl (beside B)
-  --gigabytes N        of pods of 2.5 KB, which one member loads without limits if there is no data yet (20); the disk
+  --gigabytes N        of pods, which one member loads without limits if there is no data yet (20); the disk
                        needs 2.7 times as much
   --only LIST          of join (two new members), steady (no upkeep), compact (after updates of 2 % of the keys), defrag
                        (the leader), snapshot (saved, restored and started), kill (a follower), hash; in the given order
@@ -236,6 +251,7 @@ fn main() -> ExitCode {
         "compare" => compare::main(args),
         "control-plane" => kubernetes::control_plane::main(args),
         "kubernetes" => kubernetes::main(args),
+        "values" => kubernetes::values::main(args),
         "ageing" => kubernetes::ageing::main(args),
         "large" => kubernetes::large::main(args),
         "neighbours" => kubernetes::neighbours::main(args),

@@ -11,11 +11,12 @@
 use crate::args::Args;
 use crate::client::{self, Calls};
 use crate::compare::{Side, sides};
+use crate::kubernetes::bulk;
+use crate::kubernetes::objects::Objects;
 use crate::load::{self, Load, find_leader};
 use crate::servers::Cluster;
 use crate::streams::on_this_thread;
 use crate::usage::Processors;
-use lockstep_proto::etcdserverpb::request_op::Request as Op;
 use lockstep_proto::etcdserverpb::*;
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -28,9 +29,6 @@ use std::time::{Duration, Instant};
 const MEMBERS: usize = 3;
 /// The value of the member that clients avoid, if there is none.
 const NOBODY: usize = usize::MAX;
-const VALUE_BYTES: usize = 10_000;
-/// The number of keys in a txn that fills the store. With more, it would exceed etcd's limit for a request.
-const FILL_KEYS: usize = 100;
 const PUT_EVERY: Duration = Duration::from_millis(10);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 const FLAGS: &[&str] = &["--quota-backend-bytes", "17179869184", "--snapshot-count", "10000"];
@@ -187,16 +185,9 @@ fn import(lockstepd: &Path, words: &[&str], data_dir: &Path) -> Result<(), Strin
 }
 
 async fn fill(endpoint: &str, megabytes: usize) -> Result<(), String> {
-    let calls = Calls::open(endpoint).await?;
-    for first in (0..megabytes * 1_000_000 / VALUE_BYTES).step_by(FILL_KEYS) {
-        let put = |nth: usize| {
-            let (key, value) = (format!("f{nth:08}").into(), vec![nth as u8; VALUE_BYTES].into());
-            RequestOp { request: Some(Op::RequestPut(PutRequest { key, value, ..Default::default() })) }
-        };
-        let txn = TxnRequest { success: (first..first + FILL_KEYS).map(put).collect(), ..Default::default() };
-        calls.unary::<TxnResponse>(client::TXN, &txn).await?;
-    }
-    Ok(())
+    let pods = Objects::pods();
+    let txns = bulk::all_pods(&pods, megabytes * 1_000_000 / pods.mean_bytes());
+    bulk::send_all(&Calls::open(endpoint).await?, 1, txns).await
 }
 
 /// Waits until the members have given up the log files and the memory that only the fill needed.

@@ -8,7 +8,7 @@
 
 use crate::args::Args;
 use crate::client::{self, Calls};
-use crate::compare::{Side, sides};
+use crate::compare::{Side, servers};
 use crate::servers::Cluster;
 use crate::streams::{Figures, Line, fill, in_turns, on_this_thread};
 use hdrhistogram::Histogram;
@@ -39,7 +39,7 @@ struct Plan {
 
 pub fn main(mut args: Args) -> Result<bool, String> {
     let quick = args.flag("--quick");
-    let sides = sides(&mut args)?;
+    let sides = servers(&mut args)?;
     let rounds: usize = args.value("--rounds", if quick { 1 } else { 3 })?;
     let keys = args.value("--keys", if quick { 100_000 } else { 1_000_000 })?;
     let seconds = args.seconds("--seconds", if quick { 2.0 } else { 5.0 })?;
@@ -131,14 +131,13 @@ pub fn ctl(side: &Side, args: &[&str]) -> Result<Duration, String> {
 
 /// Like [`ctl`], and returns what the command has printed.
 pub fn ctl_output(side: &Side, args: &[&str]) -> Result<String, String> {
-    let name = if side.program.ends_with("lockstepd") { "lockstepctl" } else { "etcdctl" };
-    let program = side.program.with_file_name(name);
+    let program = side.tool("etcdctl");
     let mut command = Command::new(&program);
     command.args(args).env("ETCDCTL_API", "3").stdin(Stdio::null());
     let output = command.output().map_err(|why| format!("start {}: {why}", program.display()))?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("{name} {}: {}", args.join(" "), said.lines().last().unwrap_or_default()));
+        return Err(format!("{} {}: {}", program.display(), args.join(" "), said.lines().last().unwrap_or_default()));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

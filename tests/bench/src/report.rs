@@ -1,7 +1,7 @@
 //! Reports a comparison as Markdown and as JSON. The Markdown tables have medians over the rounds, and the JSON has
 //! the figures of each round.
 
-use crate::compare::{Cell, Figure, Plan, Results};
+use crate::compare::{Cell, Figure, Plan, Results, Side};
 use crate::load::Op;
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -159,6 +159,22 @@ fn middle(figures: &[Figure], of: impl Fn(&Figure) -> f64) -> f64 {
 /// Begins a table. `|` separates the names of the columns.
 pub fn print_head(columns: &str) {
     println!("| {columns} |\n{}|", "| --- ".repeat(columns.split('|').count()));
+}
+
+/// The last figure, divided by each of the others.
+fn ratios_of_last(figures: &[f64]) -> impl Iterator<Item = f64> {
+    figures.split_last().into_iter().flat_map(|(last, others)| others.iter().map(move |other| last / other))
+}
+
+/// The names of the columns for a figure of each server, and for the last one's ratio to each of the others.
+pub fn columns_of(sides: &[Side]) -> String {
+    let ratios = sides[..sides.len() - 1].iter().map(|side| format!("ratio to {}", side.name));
+    Vec::from_iter(sides.iter().map(|side| side.name.clone()).chain(ratios)).join(" | ")
+}
+
+/// The cells of [`columns_of`].
+pub fn cells_of(figures: &[f64]) -> String {
+    Vec::from_iter(figures.iter().copied().chain(ratios_of_last(figures)).map(decimal)).join(" | ")
 }
 
 pub fn median(values: &[f64]) -> f64 {

@@ -177,6 +177,11 @@ impl Cluster {
         let _ = self.members[number].child.kill();
     }
 
+    /// Ends all members with SIGTERM, and waits for them.
+    pub fn stop(&mut self) {
+        stop(&mut self.members);
+    }
+
     /// Ends all members at once. After SIGTERM, a leader would wait seconds for its transfer.
     pub fn kill_all(&mut self) {
         self.members.iter_mut().for_each(Member::kill);
@@ -492,6 +497,18 @@ pub fn spawn(command: &mut Command, log: &Path) -> Result<Child, String> {
     command.stdin(Stdio::null()).stdout(out).stderr(err);
     die_with_us(command);
     command.spawn().map_err(|why| format!("{what}: {why}"))
+}
+
+/// Runs a command in `dir`, and returns its CPU time. An error has the end of its output.
+pub fn command_cpu_seconds(program: &Path, words: &str, dir: &Path) -> Result<f64, String> {
+    let (failed, log) = (|why| format!("{}: {why}", program.display()), dir.join("command.log"));
+    let mut command = Command::new(std::path::absolute(program).map_err(failed)?);
+    command.args(words.split_whitespace()).current_dir(dir).stdout(Stdio::null());
+    let before = usage::children_seconds();
+    match command.stderr(File::create(&log).map_err(failed)?).status().map_err(failed)?.success() {
+        true => Ok(usage::children_seconds() - before),
+        false => Err(log_end(&log)),
+    }
 }
 
 fn die_with_us(command: &mut Command) {

@@ -7,7 +7,8 @@
 
 use crate::args::Args;
 use crate::client::{self, Calls, frame};
-use crate::compare::{Side, sides};
+use crate::compare::{Side, servers};
+use crate::report::{cells_of, columns_of, median, print_head};
 use crate::servers::{Bound, Cluster, Echo};
 use crate::usage;
 use bytes::Bytes;
@@ -52,7 +53,7 @@ struct Run {
 }
 
 pub fn main(mut args: Args) -> Result<bool, String> {
-    let sides = sides(&mut args)?;
+    let sides = servers(&mut args)?;
     let rounds: usize = args.value("--rounds", 5)?;
     let seconds = args.seconds("--seconds", 3.0)?;
     let all = SCENARIOS.iter().map(|scenario| scenario.name).collect::<Vec<_>>().join(",");
@@ -74,7 +75,7 @@ pub fn main(mut args: Args) -> Result<bool, String> {
     Ok(good)
 }
 
-/// A line of the printed table: one result of a scenario, with the medians of both servers.
+/// A line of the printed table: one result of a scenario, with the medians of the first and the last server.
 pub struct Line {
     pub scenario: String,
     pub what: &'static str,
@@ -85,16 +86,15 @@ pub struct Line {
 /// Runs the scenarios one after another. In each scenario, the servers take turns (A B A B ...). Prints the results
 /// of each scenario when it ends. Returns all printed lines, and `false` if something failed.
 pub fn in_turns(
-    sides: &[Side; 2],
+    sides: &[Side],
     scenarios: &[&str],
     rounds: usize,
     turn: impl Fn(&str, &Side) -> Result<Figures, String>,
 ) -> (Vec<Line>, bool) {
-    println!("| scenario | what | {} | {} | ratio |", sides[0].name, sides[1].name);
-    println!("| --- | --- | ---: | ---: | ---: |");
+    print_head(&format!("scenario | what | {}", columns_of(sides)));
     let (mut lines, mut good) = (Vec::new(), true);
     for &scenario in scenarios {
-        let mut figures: [Vec<Figures>; 2] = [Vec::new(), Vec::new()];
+        let mut figures: Vec<Vec<Figures>> = vec![Vec::new(); sides.len()];
         for round in 1..=rounds {
             for (side, of_side) in sides.iter().zip(&mut figures) {
                 usage::progress(&format!("{scenario}: {}, round {round} of {rounds}", side.name));
@@ -108,17 +108,12 @@ pub fn in_turns(
             }
         }
         usage::progress("");
-        let [a, b] = &figures;
-        let Some(first) = b.first().or(a.first()) else { continue };
+        let Some(first) = figures.iter().flatten().last() else { continue };
         for (nth, &(what, _)) in first.iter().enumerate() {
-            let median = |all: &[Figures]| {
-                let mut values: Vec<f64> = all.iter().map(|figures| figures[nth].1).collect();
-                values.sort_by(f64::total_cmp);
-                values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
-            };
-            let (a, b) = (median(a), median(b));
-            println!("| {scenario} | {what} | {a:.2} | {b:.2} | {:.2} |", b / a);
-            lines.push(Line { scenario: scenario.to_owned(), what, a, b });
+            let of_side = |rounds: &Vec<Figures>| median(&Vec::from_iter(rounds.iter().map(|figures| figures[nth].1)));
+            let medians = Vec::from_iter(figures.iter().map(of_side));
+            println!("| {scenario} | {what} | {} |", cells_of(&medians));
+            lines.push(Line { scenario: scenario.to_owned(), what, a: medians[0], b: medians[sides.len() - 1] });
         }
     }
     (lines, good)

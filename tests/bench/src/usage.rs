@@ -25,6 +25,36 @@ pub fn own_cpu_seconds() -> f64 {
     cpu_seconds(std::process::id()).unwrap_or(0.0)
 }
 
+/// The time of a CPU clock for `work`, and for what follows it, such as a commit or a collection of garbage.
+pub fn cost_of(clock: impl Fn() -> f64, work: impl FnOnce() -> Result<(), String>) -> Result<f64, String> {
+    let before = at_rest(&clock);
+    work()?;
+    Ok(at_rest(&clock) - before)
+}
+
+/// The time of a clock when it has almost stopped.
+pub fn at_rest(clock: impl Fn() -> f64) -> f64 {
+    for _ in 0..200 {
+        let before = clock();
+        std::thread::sleep(Duration::from_millis(25));
+        if clock() - before < 0.001 {
+            return before;
+        }
+    }
+    clock()
+}
+
+/// The CPU time of the children that have ended.
+pub fn children_seconds() -> f64 {
+    // SAFETY: all zeros are a valid `rusage`, and the call writes only to it.
+    let used = unsafe {
+        let mut used = std::mem::zeroed::<libc::rusage>();
+        libc::getrusage(libc::RUSAGE_CHILDREN, &mut used);
+        used
+    };
+    [used.ru_utime, used.ru_stime].iter().map(|time| time.tv_sec as f64 + time.tv_usec as f64 / 1e6).sum()
+}
+
 /// The time of all processors since boot, in clock ticks.
 #[derive(Clone, Copy)]
 pub struct Processors {

@@ -1,16 +1,15 @@
 //! The rows of programs: lockstepctl beside etcdctl and etcdutl, which lie beside their servers, and the library.
 
-use std::fs::{self, File};
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::fs;
 
 use lockstep_proto::etcdserverpb::PutResponse;
 
 use super::site::Site;
 use super::{Cost, Row};
 use crate::client;
-use crate::servers::Cluster;
+use crate::servers::{Cluster, command_cpu_seconds};
 use crate::streams::on_this_thread;
+use crate::usage::children_seconds;
 
 const LIST: &str = "get --prefix /r/";
 
@@ -50,10 +49,10 @@ fn restore(site: &mut Site) -> Cost {
 
 /// `examples/embed.rs`, which lies below the server. etcd's library is its server, so its processes take these steps.
 fn embedded(site: &mut Site) -> Cost {
-    if !site.is_etcd {
-        return time(site, &site.program.with_file_name("examples/embed"), "");
+    if site.side.is_lockstep() {
+        return command_cpu_seconds(&site.side.program.with_file_name("examples/embed"), "", site.cluster.dir());
     }
-    let mut cluster = Cluster::start(&site.program, &[0; 3], &site.cluster.dir().join("new"), &[])?;
+    let mut cluster = Cluster::start(&site.side.program, &[0; 3], &site.cluster.dir().join("new"), &[])?;
     let (endpoint, put) = (cluster.endpoints().remove(0), site.input.put("greeting".into(), 0));
     let before = children_seconds();
     cluster.signal(2, libc::SIGTERM);
@@ -67,27 +66,5 @@ fn embedded(site: &mut Site) -> Cost {
 
 /// `of_etcd` is the program that has this command in etcd.
 fn run(site: &Site, of_etcd: &str, words: &str) -> Cost {
-    time(site, &site.program.with_file_name(if site.is_etcd { of_etcd } else { "lockstepctl" }), words)
-}
-
-fn time(site: &Site, program: &Path, words: &str) -> Cost {
-    let (failed, log) = (|why| format!("{}: {why}", program.display()), site.cluster.dir().join("command.log"));
-    let mut command = Command::new(std::path::absolute(program).map_err(failed)?);
-    command.args(words.split_whitespace()).current_dir(site.cluster.dir()).stdout(Stdio::null());
-    let before = children_seconds();
-    match command.stderr(File::create(&log).map_err(failed)?).status().map_err(failed)?.success() {
-        true => Ok(children_seconds() - before),
-        false => Err(crate::servers::log_end(&log)),
-    }
-}
-
-/// The CPU time of the children that have ended.
-fn children_seconds() -> f64 {
-    // SAFETY: all zeros are a valid `rusage`, and the call writes only to it.
-    let used = unsafe {
-        let mut used = std::mem::zeroed::<libc::rusage>();
-        libc::getrusage(libc::RUSAGE_CHILDREN, &mut used);
-        used
-    };
-    [used.ru_utime, used.ru_stime].iter().map(|time| time.tv_sec as f64 + time.tv_usec as f64 / 1e6).sum()
+    command_cpu_seconds(&site.side.tool(of_etcd), words, site.cluster.dir())
 }

@@ -7,11 +7,12 @@ use lockstep_proto::etcdserverpb::*;
 use lockstep_proto::{v3electionpb, v3lockpb};
 use prost::Message;
 
-use super::site::{FOLDERS, Site, all, at_rest, below, folder, in_parallel, one, txn};
+use super::site::{FOLDERS, Site, all, below, folder, in_parallel, one, txn};
 use super::{Cost, Row};
 use crate::client::{COMPACT, Calls, DEFRAGMENT, DELETE, GRANT, HASH_KV, KEEP_ALIVE, MEMBER_LIST, PUT, RANGE, REVOKE};
-use crate::client::{STATUS, TXN, frame};
+use crate::client::{RANGE_STREAM, STATUS, TXN, frame};
 use crate::servers::Cluster;
+use crate::usage::at_rest;
 
 const GRPC_PROXY: &str = "grpc-proxy start --endpoints=MEMBER --listen-addr=LISTEN";
 const GATEWAY: &str = "gateway start --endpoints=MEMBER --listen-addr=LISTEN";
@@ -21,9 +22,7 @@ pub const READS: &[Row] = &[
     ("gRPC: list", |site| list(site, all())),
     ("gRPC: list at an old revision", |site| list(site, RangeRequest { revision: site.created, ..all() })),
     ("gRPC: list, descending", |site| list(site, RangeRequest { sort_order: SortOrder::Descend.into(), ..all() })),
-    ("gRPC: list as a stream", |site| {
-        site.cost(async |calls| drain(&calls, "/etcdserverpb.KV/RangeStream", &all()).await)
-    }),
+    ("gRPC: list as a stream", |site| site.cost(async |calls| drain(&calls, RANGE_STREAM, &all()).await)),
     ("gRPC: list in pages", |site| site.cost(async |calls| pages(&calls).await)),
     ("gRPC: list in a txn", |site| {
         site.cost(async |calls| send(&calls, TXN, &txn([Request::RequestRange(all())])).await)
@@ -214,5 +213,5 @@ fn delete_folder(site: &Site, prev_kv: bool) -> Cost {
 
 /// From the start of a new cluster until each member has answered a read.
 fn found(site: &Site, members: usize) -> Cost {
-    Ok(Cluster::start(&site.program, &vec![0; members], &site.cluster.dir().join("new"), &[])?.cpu_seconds())
+    Ok(Cluster::start(&site.side.program, &vec![0; members], &site.cluster.dir().join("new"), &[])?.cpu_seconds())
 }

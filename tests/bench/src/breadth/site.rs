@@ -1,9 +1,8 @@
 //! A member with its keys, and the clocks of the processes that a row measures.
 
 use std::cell::Cell;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -13,9 +12,10 @@ use lockstep_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, Requ
 use super::Cost;
 use super::http::{bare, exchange};
 use crate::client::{self, Calls};
+use crate::compare::Side;
 use crate::servers::{self, Cluster, QUOTA};
 use crate::streams::on_this_thread;
-use crate::usage;
+use crate::usage::{self, cost_of};
 
 pub const FOLDERS: usize = 37;
 /// So many clients send the short requests of a row.
@@ -32,8 +32,7 @@ pub struct Input {
 }
 
 pub struct Site {
-    pub program: PathBuf,
-    pub is_etcd: bool,
+    pub side: Side,
     pub cluster: Cluster,
     pub endpoint: String,
     pub input: Input,
@@ -88,10 +87,10 @@ impl Input {
 
 impl Site {
     /// Writes all keys, and then updates a fifth as many.
-    pub fn open(program: &Path, is_etcd: bool, dir: PathBuf, input: Input) -> Result<Site, String> {
-        let cluster = Cluster::start(program, &[0], &dir, if input.is_v2 { &["--enable-v2"] } else { QUOTA })?;
-        let (program, endpoint) = (program.to_owned(), cluster.endpoints().remove(0));
-        let mut site = Site { program, is_etcd, cluster, endpoint, input, created: 0, runs: Cell::new(0) };
+    pub fn open(side: Side, dir: PathBuf, input: Input) -> Result<Site, String> {
+        let cluster = Cluster::start(&side.program, &[0], &dir, if input.is_v2 { &["--enable-v2"] } else { QUOTA })?;
+        let endpoint = cluster.endpoints().remove(0);
+        let mut site = Site { side, cluster, endpoint, input, created: 0, runs: Cell::new(0) };
         if !input.is_v2 {
             site.created = site.write(input.keys, |nth| input.key(nth))?;
             site.write(input.keys / 5, |nth| input.key(nth * 7_919 % input.keys))?;
@@ -139,7 +138,7 @@ impl Site {
     /// its `--initial-cluster`.
     pub fn proxy(&self, words: &str) -> Result<Proxy, String> {
         let endpoint = format!("127.0.0.1:{}", servers::free_ports(1).map_err(|why| why.to_string())?[0]);
-        let mut command = Command::new(std::path::absolute(&self.program).map_err(|why| why.to_string())?);
+        let mut command = Command::new(std::path::absolute(&self.side.program).map_err(|why| why.to_string())?);
         let words = words.replace("LISTEN", &endpoint).replace("MEMBER", &self.endpoint);
         command.args(words.replace("PEERS", &self.cluster.peers()).split(' '));
         let child = servers::spawn(command.current_dir(self.cluster.dir()), &self.cluster.dir().join("proxy.log"))?;
@@ -163,25 +162,6 @@ impl Drop for Proxy {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-/// The figure includes what follows the work, such as a commit or a collection of garbage.
-fn cost_of(clock: impl Fn() -> f64, work: impl FnOnce() -> Result<(), String>) -> Cost {
-    let before = at_rest(&clock);
-    work()?;
-    Ok(at_rest(&clock) - before)
-}
-
-/// The time of a clock when it has almost stopped.
-pub fn at_rest(clock: impl Fn() -> f64) -> f64 {
-    for _ in 0..200 {
-        let before = clock();
-        std::thread::sleep(Duration::from_millis(25));
-        if clock() - before < 0.001 {
-            return before;
-        }
-    }
-    clock()
 }
 
 pub async fn in_parallel(count: usize, request: impl AsyncFn(usize) -> Result<(), String>) -> Result<(), String> {

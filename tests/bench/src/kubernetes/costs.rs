@@ -2,7 +2,7 @@
 //! compaction, and a new member. CPU, bytes and memory are those of all members together.
 
 use super::api_server::{ApiServer, Resource};
-use super::objects::Objects;
+use super::objects::{DEFINITIONS, Objects};
 use super::{Plan, compaction, go};
 use crate::compare::Side;
 use crate::go::GoClient;
@@ -14,9 +14,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-pub const VALUE_BYTES: usize = 2_500;
-const LARGE_VALUE_BYTES: usize = 500_000;
-const LARGE_VALUES: usize = 4_000;
+const LARGE_VALUES: usize = 10_000;
 const MOST_READS: usize = 200_000;
 const API_SERVERS: usize = 3;
 /// Both servers commit their store within this time after the last write, except for less than 1 MiB.
@@ -29,7 +27,7 @@ struct Cost {
 
 pub fn figures(plan: &Plan, side: &Side, members: usize, keys: usize) -> Result<Figures, String> {
     let mut cluster = plan.start(side, members)?;
-    let pods = plan.resource(Objects::pods(&[VALUE_BYTES]), keys);
+    let pods = plan.resource(Objects::pods(), keys);
     let mut figures = requests(plan, &cluster, &pods)?;
     (0..members).for_each(|member| cluster.kill(member));
     figures.push(("start after a kill, s", cluster.restart()?.as_secs_f64()));
@@ -49,11 +47,11 @@ pub fn of_requests(plan: &Plan, side: &Side, members: usize, pods: &Resource) ->
 /// Kills a member in the middle of large writes, and compares its start with the one after a stop.
 pub fn replay(plan: &Plan, side: &Side) -> Result<Figures, String> {
     let mut cluster = plan.start(side, 1)?;
-    let pods = plan.resource(Objects::pods(&[LARGE_VALUE_BYTES]), LARGE_VALUES);
+    let definitions = plan.resource(Objects::seeded(DEFINITIONS, 1), LARGE_VALUES);
     on_this_thread(async {
         let servers = ApiServer::connect(&cluster.endpoints(), API_SERVERS).await?;
-        pods.put_all(&servers).await?;
-        timeout(SETTLED, pods.put_all(&servers)).await.unwrap_or(Ok(()))?;
+        definitions.put_all(&servers).await?;
+        timeout(SETTLED, definitions.put_all(&servers)).await.unwrap_or(Ok(()))?;
         cluster.kill(0);
         Ok(())
     })?;
@@ -63,6 +61,15 @@ pub fn replay(plan: &Plan, side: &Side) -> Result<Figures, String> {
         Ok(cluster.memory_mib().1)
     };
     Ok(vec![("highest RSS of a start after large writes, MiB", highest_mib()?), ("of the next start", highest_mib()?)])
+}
+
+/// Updates each object once, while each API server watches.
+pub async fn update_watched(servers: &[ApiServer], resource: &Resource) -> Result<(), String> {
+    let (revision, prev_kv) = (servers[0].revision().await?, resource.shapes.has_prev_kv());
+    let caches = try_join_all(servers.iter().map(|server| server.watch(resource, revision, prev_kv, Rc::default())));
+    let caches = caches.await?;
+    resource.put_all(servers).await?;
+    try_join_all(caches.into_iter().map(|cache| cache.finish(resource))).await.map(drop)
 }
 
 fn requests(plan: &Plan, cluster: &Cluster, pods: &Resource) -> Result<Figures, String> {
@@ -90,14 +97,7 @@ fn requests(plan: &Plan, cluster: &Cluster, pods: &Resource) -> Result<Figures, 
 async fn through_own_client(cluster: &Cluster, pods: &Resource, reads: usize) -> Result<[Cost; 4], String> {
     let servers = ApiServer::connect(&cluster.endpoints(), API_SERVERS).await?;
     let create = cost(cluster, pods.put_all(&servers)).await?;
-    let (revision, prev_kv) = (servers[0].revision().await?, pods.shapes.has_prev_kv());
-    let caches =
-        try_join_all(servers.iter().map(|server| server.watch(pods, revision, prev_kv, Rc::default()))).await?;
-    let update = async {
-        pods.put_all(&servers).await?;
-        try_join_all(caches.into_iter().map(|cache| cache.finish(pods))).await
-    };
-    let update = cost(cluster, update).await?;
+    let update = cost(cluster, update_watched(&servers, pods)).await?;
     let list = cost(cluster, servers[0].list(pods)).await?;
     Ok([create, update, list, cost(cluster, pods.get_some(&servers, reads)).await?])
 }

@@ -8,11 +8,8 @@ use serde_json::json;
 
 /// The step `get` sends `reads` requests.
 pub fn start(plan: &Plan, cluster: &Cluster, resource: &Resource, reads: usize) -> Result<GoClient, String> {
-    let objects = &resource.objects;
-    let load = json!({
-        "Endpoints": cluster.endpoints(), "Prefix": objects.prefix, "Keys": resource.len(),
-        "Templates": objects.templates(), "Encrypted": objects.are_encrypted,
-        "Before138": resource.shapes == Shapes::Before138, "Reads": reads,
-    });
+    let mut load = resource.objects.for_go(resource.len(), resource.shapes == Shapes::Before138);
+    load["Endpoints"] = json!(cluster.endpoints());
+    load["Reads"] = json!(reads);
     GoClient::start(&plan.go_program(), &load)
 }

@@ -1,10 +1,11 @@
 //! Measures two servers with the requests of Kubernetes. They take turns, with a fresh cluster each time.
 //!
 //! ```text
-//! objects     keys and values of node leases, pods and events
+//! objects     keys and values in real shapes
 //! api_server  the requests that an API server sends
 //! go          the same requests through etcd's Go client
 //! costs       CPU, disk and time for one kind of request after the other
+//! values      reads, writes and upkeep for each shape
 //! compaction  a light client's latency during one, beside a probe of the disk
 //! bulk        many puts in each transaction, to fill a store
 //! ageing      memory and upkeep with millions of keys, and the plateau under churn
@@ -21,7 +22,7 @@
 
 pub mod ageing;
 mod api_server;
-mod bulk;
+pub mod bulk;
 mod compaction;
 pub mod control_plane;
 mod costs;
@@ -29,16 +30,17 @@ mod go;
 pub mod large;
 pub mod neighbours;
 mod nodes;
-mod objects;
+pub mod objects;
 pub mod replicas;
 pub mod sweep;
 mod tenants;
 mod traffic;
+pub mod values;
 
 use self::api_server::Resource;
-use self::objects::Objects;
+use self::objects::{ENCRYPTED_PODS, Objects};
 use crate::args::Args;
-use crate::compare::{Side, sides};
+use crate::compare::{Side, servers};
 use crate::servers::{Cluster, QUOTA};
 use crate::streams::in_turns;
 use hdrhistogram::Histogram;
@@ -76,13 +78,13 @@ enum Shapes {
 struct Latencies(RefCell<Histogram<u64>>);
 
 pub fn main(mut args: Args) -> Result<bool, String> {
-    let mut sides = sides(&mut args)?;
+    let mut sides = servers(&mut args)?;
     let tenfold = args.flag("--tenfold");
     let rounds = args.value("--rounds", 1)?;
     let only: Vec<String> = args.list("--only", &SCENARIOS.join(","))?;
     let dir = args.text("--dir")?.map_or_else(|| PathBuf::from("target/bench"), PathBuf::from);
     let plan = Plan {
-        keys: args.value("--keys", 200_000)?,
+        keys: args.value("--keys", 100_000)?,
         first_nodes: args.value("--nodes", 8_000)?,
         pods_per_node: args.value("--pods", 1)?,
         seconds: args.seconds("--seconds", 30.0)?,
@@ -102,8 +104,8 @@ pub fn main(mut args: Args) -> Result<bool, String> {
         return Err(format!("--nodes must be at least {LEAST_NODES}"));
     }
     if tenfold {
-        sides[0].program = sides[1].program.clone();
-        (sides[0].name, sides[1].name) = (format!("{} keys", plan.keys), format!("{} keys", 10 * plan.keys));
+        let last = sides.remove(sides.len() - 1);
+        sides = [plan.keys, 10 * plan.keys].map(|keys| Side { name: format!("{keys} keys"), ..last.clone() }).into();
     }
     let names: Vec<&str> = only.iter().map(String::as_str).collect();
     if plan.has_go_client {
@@ -112,11 +114,11 @@ pub fn main(mut args: Args) -> Result<bool, String> {
     let (_, good) = in_turns(&sides, &names, rounds, |name, side| {
         let members = if name.ends_with('3') { 3 } else { 1 };
         let keys = if tenfold && side.name == sides[1].name { 10 * plan.keys } else { plan.keys };
-        let pods = || Objects::pods(&[costs::VALUE_BYTES]);
+        let resource = |objects| plan.resource(objects, keys);
         match name {
             "costs-1" | "costs-3" => costs::figures(&plan, side, members, keys),
-            "requests-1" | "requests-3" => costs::of_requests(&plan, side, members, &plan.resource(pods(), keys)),
-            "encrypted-1" => costs::of_requests(&plan, side, 1, &plan.resource(pods().encrypted(), keys)),
+            "requests-1" | "requests-3" => costs::of_requests(&plan, side, members, &resource(Objects::pods())),
+            "encrypted-1" => costs::of_requests(&plan, side, 1, &resource(Objects::seeded(ENCRYPTED_PODS, 1))),
             "large-1" => neighbours::large_values(&plan, side),
             "replay-1" => costs::replay(&plan, side),
             _ => nodes::search(&plan, side, members),

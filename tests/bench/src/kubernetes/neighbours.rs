@@ -4,12 +4,12 @@
 //! follower if there is one. Each neighbour has a connection of its own, and they use all members.
 
 use super::api_server::{ApiServer, all_of};
-use super::costs::{SETTLED, VALUE_BYTES};
+use super::costs::SETTLED;
 use super::objects::Objects;
 use super::{Latencies, Plan, tenants};
 use crate::args::Args;
 use crate::client;
-use crate::compare::{Side, sides};
+use crate::compare::{Side, servers};
 use crate::load::step;
 use crate::streams::{Figures, in_turns, on_this_thread};
 use crate::usage::{Processors, await_calm_disk};
@@ -32,10 +32,10 @@ const LEAST_TIME: Duration = Duration::from_secs(3);
 const LONGEST_LARGE_PUTS: Duration = Duration::from_secs(10);
 
 pub fn main(mut args: Args) -> Result<bool, String> {
-    let (sides, rounds) = (sides(&mut args)?, args.value("--rounds", 1)?);
+    let (sides, rounds) = (servers(&mut args)?, args.value("--rounds", 1)?);
     let only: Vec<String> = args.list("--only", &SCENARIOS.join(","))?;
     let dir = args.text("--dir")?.map_or_else(|| PathBuf::from("target/bench"), PathBuf::from);
-    let (keys, seconds) = (args.value("--keys", 200_000)?, args.seconds("--seconds", 10.0)?);
+    let (keys, seconds) = (args.value("--keys", 100_000)?, args.seconds("--seconds", 10.0)?);
     args.finish()?;
     if keys.min(rounds) == 0 || seconds.as_secs() == 0 {
         return Err("--keys, --rounds and --seconds must be at least 1".to_owned());
@@ -43,7 +43,7 @@ pub fn main(mut args: Args) -> Result<bool, String> {
     let dir = dir.join(format!("neighbours-{}", std::process::id()));
     let plan = Plan { keys, seconds, dir, ..Plan::default() };
     if only == ["costs"] {
-        return tenants::costs(&plan, &sides[1], rounds).map(|()| true);
+        return tenants::costs(&plan, &sides[sides.len() - 1], rounds).map(|()| true);
     }
     let names: Vec<&str> = only.iter().map(String::as_str).collect();
     if let Some(unknown) = names.iter().find(|name| !SCENARIOS.contains(name)) {
@@ -63,7 +63,7 @@ pub fn main(mut args: Args) -> Result<bool, String> {
 fn light(plan: &Plan, side: &Side, members: usize) -> Result<Figures, String> {
     let mut cluster = plan.start(side, members)?;
     let endpoints = &cluster.endpoints();
-    let pods = plan.resource(Objects::pods(&[VALUE_BYTES]), plan.keys);
+    let pods = plan.resource(Objects::pods(), plan.keys);
     on_this_thread(async { pods.put_all(&ApiServer::connect(endpoints, 3).await?).await })?;
     let (sort_order, sort_target) = (SortOrder::Descend.into(), SortTarget::Mod.into());
     let sort = RangeRequest { limit: 10, sort_order, sort_target, ..all_of(PODS) };
@@ -113,7 +113,7 @@ fn streams(plan: &Plan, side: &Side) -> Result<Figures, String> {
     let endpoints = &cluster.endpoints();
     let (id, event_ms, lists) = on_this_thread(async {
         let servers = ApiServer::connect(endpoints, 2).await?;
-        let (pods, id) = (plan.resource(Objects::pods(&[VALUE_BYTES]), plan.keys), servers[0].grant(3_600).await?);
+        let (pods, id) = (plan.resource(Objects::pods(), plan.keys), servers[0].grant(3_600).await?);
         for numbers in Vec::from_iter(0..plan.keys).chunks(100) {
             try_join_all(numbers.iter().map(|number| servers[0].put(&pods, *number, id, Instant::now()))).await?;
         }

@@ -26,7 +26,6 @@ const PRECISION: f64 = 1.2;
 const API_SERVERS: usize = 5;
 /// So many of them watch with previous values, as Kubernetes does up to 1.37.
 const WITH_PREV_KV: usize = 2;
-const POD_BYTES: [usize; 2] = [4_000, 15_000];
 /// One write of so many replaces its pod: a deletion, then a create.
 const REPLACED: usize = 19;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -109,7 +108,7 @@ impl Run {
             seconds: plan.seconds,
             servers: ApiServer::connect(&cluster.endpoints(), API_SERVERS).await?,
             leases: plan.resource(Objects::leases(), nodes),
-            pods: plan.resource(Objects::pods(&POD_BYTES), nodes * plan.pods_per_node),
+            pods: plan.resource(Objects::pods(), nodes * plan.pods_per_node),
             events: plan.resource(Objects::events(), Kind::Event.count(nodes, plan.seconds)),
             event_lease: Cell::new(0),
             writes: Latencies::default(),

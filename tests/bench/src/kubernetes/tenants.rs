@@ -3,7 +3,7 @@
 
 use super::Plan;
 use super::api_server::ApiServer;
-use super::costs::{SETTLED, VALUE_BYTES};
+use super::costs::SETTLED;
 use super::neighbours::{put, renew, repeat, together};
 use crate::compare::Side;
 use crate::load::step;
@@ -18,6 +18,7 @@ use lockstep_proto::method::Method;
 use std::cell::Cell;
 use std::time::Duration;
 
+const VALUE_BYTES: usize = 2_500;
 /// Each of the 99 quiet tenants writes about ten times a second.
 const INTERVAL: Duration = Duration::from_millis(1);
 

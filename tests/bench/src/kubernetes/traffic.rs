@@ -2,7 +2,6 @@
 //! and each latency counts from the time at which its request was due.
 
 use super::api_server::{ApiServer, Resource};
-use super::costs::VALUE_BYTES;
 use super::objects::Objects;
 use super::{Latencies, Shapes};
 use crate::load::step;
@@ -49,8 +48,7 @@ impl Traffic {
     /// Of twenty requests, ten renew a node lease, three update a pod, two create an event, and five read.
     pub fn of_nodes(nodes: usize) -> Traffic {
         let events = Writes { are_events: true, ..Writes::new(Objects::events(), EVENTS) };
-        let writes =
-            vec![Writes::new(Objects::pods(&[VALUE_BYTES]), nodes), Writes::new(Objects::leases(), nodes), events];
+        let writes = vec![Writes::new(Objects::pods(), nodes), Writes::new(Objects::leases(), nodes), events];
         let mix = [&[Some(0); 3][..], &[Some(1); 10], &[Some(2); 2], &[None; 5]].concat();
         Traffic { writes, mix, random: Cell::new(0) }
     }

@@ -5,7 +5,7 @@ use super::Plan;
 use super::member::{MIB, Member};
 use crate::compare::Side;
 use crate::kubernetes::bulk::{self, PODS_IN_A_TXN, scattered};
-use crate::kubernetes::costs::{SETTLED, VALUE_BYTES};
+use crate::kubernetes::costs::SETTLED;
 use crate::kubernetes::objects::Objects;
 use crate::metrics::Metrics;
 use crate::streams::Figures;
@@ -21,7 +21,7 @@ const THIRDS: [[&str; 3]; 3] = [
 
 pub fn measure(plan: &Plan, side: &Side, figures: &mut Figures) -> Result<(), String> {
     let member = Member::start(plan, side)?;
-    let pods = Objects::pods(&[VALUE_BYTES]);
+    let pods = Objects::pods();
     let random = Cell::new(0);
     figures.push(("churn: updates of 20,000 pods", (plan.rounds * PODS) as f64));
     member.with_client(async |server| {

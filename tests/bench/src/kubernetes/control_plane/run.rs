@@ -16,10 +16,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 pub const CONNECTIONS: usize = 60;
-/// A list of these has 12.5 MB, and is a long one for Lockstep, whose limit is 8 MiB.
-pub const PODS: usize = 5_000;
-pub const POD_BYTES: usize = 2_500;
-pub const LEASE_BYTES: usize = 450;
+/// A list of these has 13 MB, and is a long one for Lockstep, whose limit is 8 MiB.
+pub const PODS: usize = 2_000;
 const LEASES: usize = 1_000;
 const MEMBERS: usize = 3;
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -106,14 +104,10 @@ fn await_commit(written: Instant) {
 }
 
 fn start_client(plan: &Plan, cluster: &Cluster, leader: usize) -> Result<GoClient, String> {
-    let resource = |objects: Objects, keys: usize| {
-        let templates = objects.templates();
-        json!({"Prefix": objects.prefix, "Keys": keys, "Templates": templates, "Before138": true})
-    };
     let load = json!({
         "Endpoints": cluster.endpoints(), "Leader": leader, "Certificates": plan.certificates(),
-        "Connections": CONNECTIONS, "Pods": resource(Objects::pods(&[POD_BYTES]), PODS),
-        "Leases": resource(Objects::leases_of(LEASE_BYTES), LEASES),
+        "Connections": CONNECTIONS, "Pods": Objects::pods().for_go(PODS, true),
+        "Leases": Objects::leases().for_go(LEASES, true),
     });
     GoClient::start(&plan.go_program(), &load)
 }

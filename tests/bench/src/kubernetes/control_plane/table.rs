@@ -1,7 +1,7 @@
 //! Prints the medians and their ratios as Markdown.
 
 use super::rows::Row;
-use super::run::{CONNECTIONS, Figures, LEASE_BYTES, POD_BYTES, PODS};
+use super::run::{CONNECTIONS, Figures, PODS};
 use super::{Cell, Plan, Results};
 use crate::report::{decimal, print_head, whole};
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ const COMPARED: [(&str, Figure); 6] = [
 pub fn print(plan: &Plan, results: &Results) {
     println!(
         "Three members with mutual TLS (RSA), each with {CONNECTIONS} connections that have a watch, and progress \
-         notifications every {:?}. Objects have {POD_BYTES} and {LEASE_BYTES} B, and a list has {PODS} pods. Figures \
+         notifications every {:?}. A list has {PODS} pods. Figures \
          are of all members, as medians of interleaved rounds ({} of {:?}; lists take half). A round counts only if \
          every event has arrived.\n\n**The cores are imitated:** all members and the client share {} real ones. \
          Counts of wake-ups carry over to a larger machine, and times only roughly.\n",

@@ -14,7 +14,7 @@ mod site;
 mod traffic;
 
 use self::site::Site;
-use super::costs::VALUE_BYTES;
+use super::objects::Objects;
 use crate::args::Args;
 use crate::compare::{lockstepd, side};
 use crate::report::{print_head, whole};
@@ -110,7 +110,7 @@ impl Plan {
         let plan = Plan {
             ctl: args.value("--ctl", program.with_file_name("lockstepctl"))?,
             program,
-            keys: (gigabytes * 1e9) as usize / VALUE_BYTES,
+            keys: (gigabytes * 1e9) as usize / Objects::pods().mean_bytes(),
             disk_bytes_per_s: u64::from(args.value("--disk-rate", 125u32)?) * 1_000_000,
             fsync_ms: args.value("--fsync", 5)?,
             memory_bytes: u64::from(args.value("--memory-mib", 4_096u32)?) << 20,
@@ -134,7 +134,7 @@ impl Plan {
     fn summary(&self) -> String {
         let limit = |amount: u64, unit: &str| if amount == 0 { "none".to_owned() } else { format!("{amount} {unit}") };
         format!(
-            "{} pods of {VALUE_BYTES} B. Limits of each member, by cgroups: disk {}, memory {}. strace adds {} ms to \
+            "{} pods. Limits of each member, by cgroups: disk {}, memory {}. strace adds {} ms to \
              each fsync.\nCPU and disk are sums, heap and file those of the largest member. Counts include {:?} after \
              each phase.",
             whole(self.keys as f64),

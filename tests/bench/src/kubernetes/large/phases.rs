@@ -5,7 +5,6 @@ use super::{Plan, Step};
 use crate::client::{self, Calls};
 use crate::kubernetes::api_server::{ApiServer, all_of};
 use crate::kubernetes::bulk::{self, PODS_IN_A_TXN, scattered};
-use crate::kubernetes::costs::VALUE_BYTES;
 use crate::kubernetes::objects::Objects;
 use crate::servers::{Cluster, Ports, QUOTA, log_end, retry, spawn, url};
 use crate::streams::on_this_thread;
@@ -28,8 +27,8 @@ pub const ALL: [(&str, &[(&str, Step)]); 7] = [
     ("hash", &[("HashKV", hash)]),
 ];
 const KEYS_FOR_AN_UPDATE: usize = 50;
-/// A snapshot has etcd's format, in which a pod takes a page.
-const SNAPSHOT_BYTES_OF_A_POD: u64 = 4_250;
+/// A snapshot has etcd's format, which is not compressed.
+const SNAPSHOT_BYTES_OF_A_POD: u64 = 8_500;
 const SPARE_BYTES: u64 = 1 << 30;
 
 /// Fills the first member, which stays without limits and fsync until [`start`].
@@ -42,7 +41,7 @@ pub fn load(site: &mut Site) -> Result<String, String> {
     site.cluster.launch(Command::new(&site.plan.program), ports, "new", &flags)?;
     site.observe(0, false);
     site.cluster.wait_up()?;
-    let pods = pods();
+    let pods = Objects::pods();
     on_member(site, 0, async |server| bulk::send_all(&server.0, 4, bulk::all_pods(&pods, site.plan.keys)).await)?;
     site.record(ports).map(|()| String::new())
 }
@@ -91,7 +90,7 @@ fn promote_learners(site: &mut Site) -> Result<(), String> {
 }
 
 fn update(site: &mut Site) -> Result<String, String> {
-    let pods = pods();
+    let pods = Objects::pods();
     let random = Cell::new(0);
     let numbers: Vec<usize> = scattered(site.plan.keys / KEYS_FOR_AN_UPDATE, site.plan.keys, &random).collect();
     let txns = numbers.chunks(PODS_IN_A_TXN).map(|numbers| bulk::pods(&pods, numbers.iter().copied()));
@@ -203,12 +202,8 @@ fn hash(site: &mut Site) -> Result<String, String> {
 }
 
 async fn expect_all_pods(plan: &Plan, server: &ApiServer) -> Result<(), String> {
-    let count = server.range(&RangeRequest { count_only: true, ..all_of(pods().prefix) }).await?.count;
+    let count = server.range(&RangeRequest { count_only: true, ..all_of(Objects::pods().prefix) }).await?.count;
     if count == plan.keys as i64 { Ok(()) } else { Err(format!("a member has {count} of {} pods", plan.keys)) }
-}
-
-fn pods() -> Objects {
-    Objects::pods(&[VALUE_BYTES])
 }
 
 fn leader(site: &Site) -> Result<usize, String> {

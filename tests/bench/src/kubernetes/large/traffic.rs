@@ -3,7 +3,6 @@
 
 use crate::client::Calls;
 use crate::kubernetes::bulk::{self, scattered};
-use crate::kubernetes::costs::VALUE_BYTES;
 use crate::kubernetes::objects::Objects;
 use crate::streams::on_this_thread;
 use crate::{metrics, usage};
@@ -131,7 +130,7 @@ impl State {
 }
 
 async fn write(shared: Shared, keys: usize) {
-    let pods = Objects::pods(&[VALUE_BYTES]);
+    let pods = Objects::pods();
     let random = Cell::new(u64::from(std::process::id()));
     // By process id, so that a restarted member gets a new connection.
     let mut connections = BTreeMap::<u32, Calls>::new();

@@ -2,7 +2,6 @@
 
 use super::Plan;
 use super::sites::{Shares, Sites};
-use crate::kubernetes::costs::VALUE_BYTES;
 use crate::kubernetes::objects::Objects;
 use crate::kubernetes::traffic::{Traffic, WARM_UP, connect};
 use crate::metrics::Metrics;
@@ -16,9 +15,9 @@ const RATE: usize = 200;
 const PODS: usize = 1_000;
 
 pub fn table(plan: &Plan) -> Result<bool, String> {
-    println!("The leader's cost for an update of a pod of 2.5 KB, at {} updates/s.\n", plan.scaled(RATE));
+    println!("The leader's cost for an update of a pod, at {} updates/s.\n", plan.scaled(RATE));
     print_head("replicas | CPU, µs | sent to peers, bytes | CPU for each replica, µs | bytes for each replica");
-    let traffic = Traffic::of_pods(Objects::pods(&[VALUE_BYTES]), plan.scaled(PODS));
+    let traffic = Traffic::of_pods(Objects::pods(), plan.scaled(PODS));
     let mut sites = Sites::direct(plan, &plan.lockstep, &traffic)?;
     let mut measured = REPLICAS.map(|_| Vec::new());
     for round in 1..=plan.rounds.unwrap_or(2) {

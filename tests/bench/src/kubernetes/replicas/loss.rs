@@ -82,7 +82,7 @@ fn lose(plan: &Plan, load: Load, link: Link) -> Result<bool, String> {
 }
 
 fn recover_large(plan: &Plan, name: &str, signal: libc::c_int) -> Result<bool, String> {
-    let pods = |count| Traffic::of_pods(Objects::pods(&[OBJECT_BYTES]).encrypted(), count);
+    let pods = |count| Traffic::of_pods(Objects::encrypted(OBJECT_BYTES), count);
     // The replica joins an empty cluster, so that it has a log as after long service, and not a fresh snapshot.
     let mut sites = Sites::direct(plan, &plan.lockstep, &pods(0))?;
     sites.set_replicas(1, Shares::CpuAndDisk)?;

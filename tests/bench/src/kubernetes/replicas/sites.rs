@@ -177,7 +177,7 @@ impl Load {
     pub fn traffic(self, plan: &Plan) -> Traffic {
         match self {
             Load::Usual => Traffic::of_nodes(plan.scaled(2_000)),
-            Load::Flood => Traffic::of_pods(Objects::pods(&[FLOOD_VALUE_BYTES]).encrypted(), plan.scaled(500)),
+            Load::Flood => Traffic::of_pods(Objects::encrypted(FLOOD_VALUE_BYTES), plan.scaled(500)),
         }
     }
 

@@ -11,7 +11,6 @@ use super::sites::{Shares, Sites, VOTERS, await_read};
 use super::{Plan, or_report, verdict};
 use crate::compare::Side;
 use crate::kubernetes::api_server::{ApiServer, all_of, next};
-use crate::kubernetes::costs::VALUE_BYTES;
 use crate::kubernetes::objects::{DEPLOYMENTS, Objects};
 use crate::kubernetes::traffic::{Traffic, connect};
 use crate::report::{median, print_head};
@@ -58,7 +57,7 @@ struct Proxy {
 
 pub fn table(plan: &Plan) -> Result<bool, String> {
     println!(
-        "{} watchers each list and watch a namespace of {} pods of 2.5 KB. {} updates/s cause {} events each. The \
+        "{} watchers each list and watch a namespace of {} pods. {} updates/s cause {} events each. The \
          goal is to remove {GOAL_PERCENT} % of the voters' CPU for the lists and a minute of events. Medians.\n",
         DEPLOYMENTS * plan.scaled(WATCHERS_OF_A_NAMESPACE),
         plan.scaled(PODS_OF_A_NAMESPACE),
@@ -106,7 +105,7 @@ fn rows(plan: &Plan, side: &Side, has_replicas: bool) -> Result<bool, String> {
 
 /// Returns the costs without watchers, with watchers on the voters, with unused fronts, and with watchers there.
 fn round(plan: &Plan, side: &Side, has_replicas: bool) -> Result<[Cost; 4], String> {
-    let traffic = Traffic::of_pods(Objects::pods(&[VALUE_BYTES]), DEPLOYMENTS * plan.scaled(PODS_OF_A_NAMESPACE));
+    let traffic = Traffic::of_pods(Objects::pods(), DEPLOYMENTS * plan.scaled(PODS_OF_A_NAMESPACE));
     let mut sites = Sites::direct(plan, side, &traffic)?;
     let cost = |sites: &Sites, endpoints: &[String], fronts: &[u32]| {
         let limited = async { timeout(plan.seconds + LIMIT, measure(plan, sites, &traffic, endpoints, fronts)).await };

@@ -22,13 +22,24 @@ const (
 
 // Objects describes the keys and values of a resource.
 type Objects struct {
-	Prefix string
-	Keys   int
-	// In a template, # stands for a digit of the object, and ~ for a digit of its version.
-	Templates []string
-	Encrypted bool
+	Prefix    string
+	Keys      int
+	Templates []Template
 	// Kubernetes up to 1.37 reads the key if an update fails, and watches with previous values.
 	Before138 bool
+}
+
+// Template is what some objects have in common. `tests/bench/src/kubernetes/objects` draws it.
+type Template struct {
+	Key  string
+	Text []byte
+	// The bytes that are drawn anew for each object, or for each version.
+	Runs []struct {
+		At, Length int
+		Alphabet   []byte
+		Seed       uint64
+		OfVersion  bool
+	}
 }
 
 // Resource remembers the revision of each object, so only one request for an object may be outstanding.
@@ -47,21 +58,20 @@ func NewResource(objects Objects) *Resource {
 }
 
 func (r *Resource) Key(number int) string {
-	return fmt.Sprintf("%steam-%03d/app-%016x", r.Prefix, number%len(r.Templates), uint64(number)*0x9e3779b97f4a7c15)
+	return fmt.Sprintf("%s%s%08x", r.Prefix, r.Templates[number%len(r.Templates)].Key, uint32(number)*0x9e3779b1)
 }
 
 // Value returns a new version of an object.
 func (r *Resource) Value(number int) string {
-	value := []byte(r.Templates[number%len(r.Templates)])
-	ofObject := rand.NewPCG(uint64(number), 0)
-	for at, mark := range value {
-		switch {
-		case r.Encrypted:
-			value[at] = byte(rand.Uint32())
-		case mark == '#':
-			value[at] = "0123456789abcdef"[ofObject.Uint64()%16]
-		case mark == '~':
-			value[at] = "0123456789abcdef"[rand.IntN(16)]
+	template, version := r.Templates[number%len(r.Templates)], rand.Uint64()
+	value := slices.Clone(template.Text)
+	for _, run := range template.Runs {
+		random := rand.NewPCG(run.Seed, uint64(number))
+		if run.OfVersion {
+			random.Seed(run.Seed, version)
+		}
+		for at := run.At; at < run.At+run.Length; at++ {
+			value[at] = run.Alphabet[(random.Uint64()>>56)*uint64(len(run.Alphabet))>>8]
 		}
 	}
 	return string(value)
