@@ -1,13 +1,14 @@
 //! Tests of TLS: real handshakes over loopback sockets, with certificates that the tests make.
 //!
 //! This file tests which connections are accepted, and what both sides are told about the others. `chains` compares
-//! the rules with Go's, `files` tests the certificate files, `names` tests unusual names of hosts, and `programs` uses
-//! the certificates and servers of other programs.
+//! the rules with Go's, `files` tests the certificate files, `names` tests unusual names of hosts, `programs` uses the
+//! certificates and servers of other programs, and `resumption` tests session tickets.
 
 mod chains;
 mod files;
 mod names;
 mod programs;
+mod resumption;
 
 use std::io::ErrorKind;
 use std::net::IpAddr;
@@ -151,33 +152,6 @@ fn rustls_client(
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider).with_protocol_versions(versions);
     config.unwrap().with_root_certificates(roots).with_no_client_auth()
-}
-
-/// In a resumed session, nobody would look at certificates again, not even if they have been revoked since.
-#[tokio::test]
-async fn sessions_are_not_resumed() {
-    let authority = Authority::new();
-    let settings = ServerSettings {
-        common: Settings { trusted_ca_file: String::new(), ..authority.issue("server", &["localhost"]) },
-        ..ServerSettings::default()
-    };
-    let server = Server::new(settings).unwrap();
-    for version in rustls::ALL_VERSIONS {
-        let connector = tokio_rustls::TlsConnector::from(Arc::new(rustls_client(&authority, &[version])));
-        for _ in 0..2 {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-            let accept = server.accept(Stream::Tcp(listener.accept().await.unwrap().0));
-            let connect = connector.connect("localhost".try_into().unwrap(), socket);
-            let (accepted, connected) = tokio::join!(accept, connect);
-            let (mut accepted, mut connected) = (accepted.unwrap(), connected.unwrap());
-            // A ticket with which the client could resume the session would arrive before this byte.
-            accepted.write_all(b"x").await.unwrap();
-            accepted.flush().await.unwrap();
-            connected.read_exact(&mut [0]).await.unwrap();
-            assert_eq!(connected.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
-        }
-    }
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@
 //! ```text
 //! settings        the values of the flags; versions and cipher suites
 //! server          accepts connections
+//! tickets         lets clients resume their sessions
 //! client          opens connections
 //! stream          an encrypted connection
 //! reload          settings and files as one value that can be replaced
@@ -47,6 +48,7 @@ pub mod server;
 pub mod settings;
 mod signature;
 pub mod stream;
+mod tickets;
 mod verifier;
 
 pub use certificate::Certificate;

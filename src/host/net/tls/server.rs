@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ServerConfig, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
+use rustls::{HandshakeKind, ServerConnection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
@@ -24,6 +26,7 @@ use super::material::{Findings, LoadedCertificate};
 use super::reload::{Epoch, HasEpoch, Reload, Reloadable};
 use super::settings::{Algorithms, ServerSettings};
 use super::stream::{Protocol, TlsStream};
+use super::tickets::SessionTickets;
 use super::verifier::Verifier;
 use crate::net::stream::Stream;
 
@@ -66,6 +69,23 @@ impl Drop for Registered<'_> {
 struct Loaded {
     configs: Configs,
     found: Findings,
+    verifier: Arc<dyn ClientCertVerifier>,
+    tickets: Arc<SessionTickets>,
+}
+
+impl Loaded {
+    /// Verifies the certificates that a resumed session has taken from its ticket, which rustls does not do.
+    fn verify_resumed(&self, connection: &ServerConnection) -> io::Result<()> {
+        let chain = connection.peer_certificates().unwrap_or_default();
+        let (Some(HandshakeKind::Resumed), [leaf, others @ ..]) = (connection.handshake_kind(), chain) else {
+            return Ok(());
+        };
+        self.verifier.verify_client_cert(leaf, others, UnixTime::now()).map(drop).map_err(|error| {
+            // The client has just got another ticket with these certificates, and would fail with it again.
+            self.tickets.expire_by(i64::MIN);
+            explained_handshake(io::Error::new(io::ErrorKind::InvalidData, error))
+        })
+    }
 }
 
 impl AsRef<Findings> for Loaded {
@@ -158,12 +178,17 @@ impl Server {
             Err(error) => Err((error, stream)),
         };
         let stream = match accepted {
-            Ok(stream) => TlsStream::new(stream.into(), &self.settings.common, self.loaded.watch()),
+            Ok(stream) => stream,
             Err((error, socket)) => {
                 end(socket).await;
                 return Err(explained_handshake(error));
             }
         };
+        loaded.verify_resumed(stream.get_ref().1)?;
+        let stream = TlsStream::new(stream.into(), &self.settings.common, self.loaded.watch());
+        if let Some(certificate) = stream.peer_certificate() {
+            loaded.tickets.expire_by(certificate.not_after_s);
+        }
         if let (Some(certificate), Some(address)) = (stream.peer_certificate(), address)
             && !self.settings.skip_client_san_verification
         {
@@ -227,12 +252,16 @@ fn load(settings: &ServerSettings) -> Result<Loaded, String> {
         let mut config = config.with_cert_resolver(identity.clone());
         let is_spoken = |protocol: &Protocol| common.speaks_http2 || *protocol != Protocol::Http2;
         config.alpn_protocols = Protocol::ALL.into_iter().filter(is_spoken).map(Protocol::id).collect();
-        // A resumed session would skip the verification of the client's certificate, and so the newest list of revoked
-        // certificates.
+        // Sessions are kept only in tickets, so that clients cannot fill the server's memory.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        Ok::<_, String>(Arc::new(config))
+        Ok::<_, String>(config)
     };
-    let for_hidden_names = config(Arc::new(hello::restoring(&provider)))?;
-    Ok(Loaded { configs: Configs { usual: config(provider)?, for_hidden_names }, found })
+    // A client with a hidden name gets no ticket: its proof of one covers a part of its hello, which is not restored.
+    let for_hidden_names = Arc::new(config(Arc::new(hello::restoring(&provider)))?);
+    let tickets = Arc::new(SessionTickets::default());
+    let mut usual = config(provider)?;
+    usual.ticketer = tickets.clone();
+    usual.send_tls13_tickets = 1;
+    Ok(Loaded { configs: Configs { usual: Arc::new(usual), for_hidden_names }, found, verifier, tickets })
 }
