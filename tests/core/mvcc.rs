@@ -116,6 +116,10 @@ fn revisions_are_counted_as_by_etcd() {
 enum Op {
     Txn(Vec<Step>),
     Bucket(u8, Option<u8>),
+    /// Writes these entries one by one.
+    FillBucket(std::ops::Range<u8>),
+    /// Deletes these entries at once.
+    PurgeBucket(Vec<u8>),
     Compact(u8),
     Sweep(u8),
     Publish,
@@ -147,7 +151,11 @@ fn step() -> impl Strategy<Value = Step> {
 fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         8 => prop::collection::vec(step(), 1..4).prop_map(Op::Txn),
-        2 => (0..4u8, prop::option::of(any::<u8>())).prop_map(|(k, v)| Op::Bucket(k, v)),
+        2 => prop_oneof![
+            2 => (0..4u8, prop::option::of(any::<u8>())).prop_map(|(k, v)| Op::Bucket(k, v)),
+            1 => (0..8u8, 8..24u8).prop_map(|(from, to)| Op::FillBucket(from..to)),
+            1 => prop::sample::subsequence(Vec::from_iter(0..24u8), 0..24).prop_map(Op::PurgeBucket),
+        ],
         2 => any::<u8>().prop_map(Op::Compact),
         3 => (1..4u8).prop_map(Op::Sweep),
         4 => Just(Op::Publish),
@@ -205,6 +213,18 @@ impl World {
             Op::Bucket(key, None) => {
                 self.model.lease_bucket.remove(&vec![*key]);
                 self.store.bucket_delete(Bucket::Lease, &[*key]);
+                self.store.set_consistent_index(entry, 1);
+            }
+            Op::FillBucket(keys) => {
+                for key in keys.clone() {
+                    self.model.lease_bucket.insert(vec![key], vec![key]);
+                    self.store.bucket_put(Bucket::Lease, &[key], &[key]);
+                }
+                self.store.set_consistent_index(entry, 1);
+            }
+            Op::PurgeBucket(keys) => {
+                self.model.lease_bucket.retain(|key, _| !keys.contains(&key[0]));
+                self.store.bucket_delete_all(Bucket::Lease, keys.iter().map(|key| vec![*key].into()).collect());
                 self.store.set_consistent_index(entry, 1);
             }
             Op::Compact(part) => {

@@ -31,7 +31,7 @@ use super::findings::{DamageSignal, Place};
 use super::index::Index;
 use super::layout::StoreFile;
 use super::lost::Lost;
-use super::overlay::{Bucket, Overlay, Seq};
+use super::overlay::{Bucket, BucketChange, Overlay, Seq};
 use super::read::{Error, Revision};
 use super::reader::Reader;
 use super::row::{ROW_KEY_LEN, Row, RowKey, is_tombstone, row_key};
@@ -70,6 +70,8 @@ const LEFT_AROUND: usize = 64;
 /// Rows are added to the tree in runs of this size. redb's cursor would collect a megabyte in buffers that grow, and
 /// the allocator would keep 10 MiB for them.
 const APPENDED_BYTES: Tunable = Tunable::new(32 << 10, 256);
+/// So many deletions of neighbouring entries of a bucket are cheaper in one pass than one by one.
+const PASS_DELETIONS: Tunable = Tunable::new(8, 2);
 /// The size of redb's cache while an empty store is created.
 const NEW_CACHE_BYTES: usize = 1 << 20;
 /// Stands in the text of an assertion that [`guarded`] may catch, so that the error does not blame the file.
@@ -460,10 +462,7 @@ impl Backend {
         }
         assert_eq!(unwritten, 0, "compaction takes only rows that exist");
         for (bucket, entries) in batch.overlay.buckets() {
-            let mut target = write_bucket(&txn, bucket)?;
-            for (key, value) in entries {
-                set(&mut target, &key, value.as_deref(), &mut live)?;
-            }
+            set_all(&mut write_bucket(&txn, bucket)?, &entries, &mut live)?;
         }
         self.write_index(batch, &txn, &mut live)?;
         removed_stubs.iter().for_each(|stub| self.values.remove(stub));
@@ -585,6 +584,30 @@ pub(super) fn set(
     };
     if let Some(old) = old {
         live.remove(key.len(), old.value().len());
+    }
+    Ok(())
+}
+
+/// Writes changes that are sorted by key. A single removal rewrites its page, and a pass rewrites each page once.
+fn set_all(table: &mut BucketWriter<'_>, changes: &[BucketChange], live: &mut Live) -> Result<(), redb::Error> {
+    // The keys of leases and of the v2 API end in a number. Two that differ only in their last byte have few entries
+    // between them, which limits what a pass reads in vain.
+    let are_near = |a: &[u8], b: &[u8]| a.split_last().zip(b.split_last()).is_some_and(|(a, b)| a.1 == b.1);
+    for run in changes.chunk_by(|a, b| a.1.is_none() && b.1.is_none() && are_near(&a.0, &b.0)) {
+        if run.len() < PASS_DELETIONS.get() {
+            run.iter().try_for_each(|(key, value)| set(table, key, value.as_deref(), live))?;
+            continue;
+        }
+        let mut deleted = run.iter().map(|(key, _)| &**key).peekable();
+        table.retain_in(&*run[0].0..=&*run[run.len() - 1].0, |key, value| {
+            // The file lacks entries that this batch has created.
+            while deleted.next_if(|next| *next < key).is_some() {}
+            let is_deleted = deleted.next_if_eq(&key).is_some();
+            if is_deleted {
+                live.remove(key.len(), value.len());
+            }
+            !is_deleted
+        })?;
     }
     Ok(())
 }

@@ -10,6 +10,7 @@
 //!
 //! Each method releases its lock before it returns.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Weak;
 
@@ -100,11 +101,17 @@ pub(crate) struct LargeDeletion {
     pub(super) pin: Weak<()>,
 }
 
-type Entries = BTreeMap<Bytes, Chain>;
+/// The changes of one bucket.
+#[derive(Debug, Default)]
+struct Entries {
+    /// The successive versions of each entry, oldest first.
+    chains: BTreeMap<Bytes, Vec<Version>>,
+    /// Deletions of many entries at once, each with its sorted keys. They take no allocation for each entry.
+    purges: Vec<(Version, Vec<Bytes>)>,
+}
 
-/// The successive values of one entry, oldest first, with the sequence numbers of their changes. `None` means that
-/// the entry is deleted.
-type Chain = Vec<(Seq, Option<Bytes>)>;
+/// The sequence number of a change, and the entry's value after it. `None` means that the entry is deleted.
+type Version = (Seq, Option<Bytes>);
 
 impl Overlay {
     pub(super) fn push_row(&self, row: Row) {
@@ -153,7 +160,7 @@ impl Overlay {
     /// change of the entry has a higher number, no view can see that change, and the new one replaces it.
     pub(super) fn set(&self, bucket: Bucket, key: &[u8], value: Option<Bytes>, seq: Seq, published: Seq) {
         let mut buckets = self.buckets.write();
-        let entries = buckets.entry(bucket).or_default();
+        let entries = &mut buckets.entry(bucket).or_default().chains;
         match entries.get_mut(key) {
             Some(chain) => match chain.last_mut() {
                 Some(last) if last.0 > published => *last = (seq, value),
@@ -163,11 +170,21 @@ impl Overlay {
         }
     }
 
+    /// Records the deletion of the entries with these keys, which must be sorted.
+    pub(super) fn purge(&self, bucket: Bucket, keys: Vec<Bytes>, seq: Seq) {
+        assert!(keys.is_sorted(), "the keys of a purge ascend");
+        self.buckets.write().entry(bucket).or_default().purges.push(((seq, None), keys));
+    }
+
     /// The last change of a key up to the sequence number `seq`. `None` if this batch has no such change, and
     /// `Some(None)` if the change deletes the key.
     pub(super) fn entry(&self, bucket: Bucket, key: &[u8], seq: Seq) -> Option<Option<Bytes>> {
         let buckets = self.buckets.read();
-        newest(buckets.get(&bucket)?.get(key)?, seq)
+        let entries = buckets.get(&bucket)?;
+        let chained = entries.chains.get(key).and_then(|chain| newest(chain, seq));
+        let purged = entries.purges_upto(seq).filter(|(_, keys)| keys.binary_search_by(|it| it[..].cmp(key)).is_ok());
+        let versions = purged.map(|(version, _)| version).chain(chained);
+        versions.max_by_key(|(seq, _)| *seq).map(|(_, value)| value.clone())
     }
 
     /// For each entry of a bucket that this batch changes, the last change up to the sequence number `seq`, in key
@@ -177,13 +194,20 @@ impl Overlay {
         let Some(entries) = buckets.get(&bucket) else {
             return Vec::new();
         };
-        entries.iter().filter_map(|(k, chain)| Some((k.clone(), newest(chain, seq)?))).collect()
+        let chained = entries.chains.iter().filter_map(|(key, chain)| Some((key, newest(chain, seq)?)));
+        let purged = entries.purges_upto(seq).flat_map(|(version, keys)| keys.iter().map(move |key| (key, version)));
+        let mut changes: Vec<(&Bytes, &Version)> = chained.chain(purged).collect();
+        // The stable sort merges runs that are sorted already.
+        changes.sort_by_key(|&(key, (seq, _))| (key, Reverse(*seq)));
+        changes.dedup_by_key(|(key, _)| *key);
+        changes.into_iter().map(|(key, (_, value))| (key.clone(), value.clone())).collect()
     }
 
     /// Whether this batch changes a bucket, up to the sequence number `seq`.
     pub(super) fn changes(&self, bucket: Bucket, seq: Seq) -> bool {
         let buckets = self.buckets.read();
-        buckets.get(&bucket).is_some_and(|entries| entries.values().any(|chain| chain[0].0 <= seq))
+        let Some(entries) = buckets.get(&bucket) else { return false };
+        entries.chains.values().any(|chain| chain[0].0 <= seq) || entries.purges_upto(seq).next().is_some()
     }
 
     /// For each bucket that this batch changes, the last change of each changed entry. The buckets are in the order
@@ -194,6 +218,12 @@ impl Overlay {
     }
 }
 
-fn newest(chain: &Chain, seq: Seq) -> Option<Option<Bytes>> {
-    chain.iter().rev().find(|(s, _)| *s <= seq).map(|(_, value)| value.clone())
+impl Entries {
+    fn purges_upto(&self, seq: Seq) -> impl Iterator<Item = &(Version, Vec<Bytes>)> {
+        self.purges.iter().take_while(move |((at, _), _)| *at <= seq)
+    }
+}
+
+fn newest(chain: &[Version], seq: Seq) -> Option<&Version> {
+    chain.iter().rev().find(|(at, _)| *at <= seq)
 }

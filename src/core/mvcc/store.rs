@@ -294,6 +294,13 @@ impl Store {
         self.set(bucket, key, None);
     }
 
+    /// Like [`Store::bucket_delete`] for each of the keys, which must be sorted. It is much cheaper for many keys.
+    pub fn bucket_delete_all(&mut self, bucket: Bucket, keys: Vec<Bytes>) {
+        self.stamp.seq += 1;
+        self.pending.ops += keys.len();
+        self.pending.overlay.purge(bucket, keys, self.stamp.seq);
+    }
+
     pub(crate) fn bucket_get(&self, bucket: Bucket, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         self.base.bucket_get(bucket, key, &self.stamp)
     }
