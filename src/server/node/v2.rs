@@ -1,8 +1,8 @@
 //! Requests and watches of the v2 API, between the pages in `src/server/v2/` and the apply thread, which has the tree.
 //!
-//! Writes go through the log. Reads take the tree's lock, those with `quorum` after a read-index round. The apply
-//! thread passes the events of each watcher to a queue of limited length. A client that does not read its stream so
-//! loses the watch, and holds no memory beyond that.
+//! Writes go through the log. Reads and new watches take the tree's lock, reads with `quorum` after a read-index round.
+//! If the tree is locked, they go to the apply thread. That thread passes the events of each watcher to a queue of
+//! limited length. A client that does not read its stream so loses the watch, and holds no memory beyond that.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -15,6 +15,7 @@ use lockstep_core::member::apply::v2::{News, Question, Tree};
 use lockstep_core::member::apply::{Input, Response};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, cost};
+use lockstep_core::member::jobs::v2_expiry::is_urgent;
 use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::v2::{Answer, Code, Counts, Error, Event, Found, Watch};
 use lockstep_proto::etcdserverpb::{AlarmType, InternalRaftRequest, V2Request};
@@ -82,7 +83,8 @@ impl Stream for Events {
 
 impl Drop for Events {
     fn drop(&mut self) {
-        if self.node.v2.queues.lock().remove(&self.id).is_some() {
+        let is_open = self.node.v2.queues.lock().remove(&self.id).is_some();
+        if is_open && !self.node.v2.tree.try_unwatch(&self.key, self.id) {
             let key = std::mem::take(&mut self.key);
             self.node.mailbox.apply(Input::V2Unwatch { id: self.id, key });
         }
@@ -106,7 +108,7 @@ impl V2 {
         self.tree.counts()
     }
 
-    /// The time at which the next key expires, in nanoseconds of Unix time.
+    /// The time at which the next key expires, in nanoseconds of Unix time. Only urgent changes notify the receiver.
     pub(crate) fn watch_expiry(&self) -> watch::Receiver<Option<i64>> {
         self.next_expiry.subscribe()
     }
@@ -178,9 +180,6 @@ impl Node {
         if is_newest {
             self.confirm().await.map_err(cluster_error)?;
         }
-        if let Some(found) = (!self.is_stopping()).then(|| self.v2.tree.try_get(&path)).flatten() {
-            return found;
-        }
         match self.v2_ask_as(self.registries.next_id(), Question::Get { path }).await? {
             Answer::Found(found) => Ok(found),
             other => unreachable!("the tree was asked for a key and says {other:?}"),
@@ -206,7 +205,8 @@ impl Node {
 
     /// Receives what has changed in the tree. Called by the apply thread.
     pub(crate) fn v2_changed(&self, news: News) {
-        self.v2.next_expiry.send_if_modified(|known| std::mem::replace(known, news.next_expiry) != news.next_expiry);
+        let next = news.next_expiry;
+        self.v2.next_expiry.send_if_modified(|known| is_urgent(std::mem::replace(known, next), next, now_ns));
         if news.notices.is_empty() {
             return;
         }
@@ -231,7 +231,11 @@ impl Node {
         if self.is_stopping() {
             return Err(cluster_error(EtcdError::Stopped));
         }
-        answer(self.registries.current().ask(id, Input::V2 { id, question: Box::new(question) }, self.expires()).await)
+        let question = match self.v2.tree.try_ask(question) {
+            Ok(answer) => return answer,
+            Err(question) => Box::new(question),
+        };
+        answer(self.registries.current().ask(id, Input::V2 { id, question }, self.expires()).await)
     }
 
     /// Refuses a write that does not fit the quota. etcd has no quota for the v2 API, so the tree itself never refuses

@@ -8,7 +8,7 @@ use lockstep_proto::etcdserverpb::V2Request;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::interop::v2_store::V2Store;
-use crate::member::v2::{Answer, Counts, Error, Found, Notice, Rows, State, Watch, etcd};
+use crate::member::v2::{Answer, Counts, Error, Notice, Rows, State, Watch, etcd};
 use crate::mvcc::read::Error as StoreError;
 use crate::mvcc::{Bucket, Store, View};
 
@@ -45,9 +45,17 @@ impl Tree {
         (*place, *self) = (next, former.clone());
     }
 
-    /// The answer to [`Question::Get`], unless an entry is changing the tree at the moment.
-    pub fn try_get(&self, path: &[u8]) -> Option<Result<Found, Error>> {
-        Some(self.0.try_lock()?.get(path))
+    /// Answers a question as the apply machine would. Returns it instead if the tree is locked at the moment.
+    pub fn try_ask(&self, question: Question) -> Result<Result<Answer, Error>, Question> {
+        match self.0.try_lock() {
+            Some(mut state) => Ok(ask(&mut state, question)),
+            None => Err(question),
+        }
+    }
+
+    /// Ends a watch. Returns `false` instead if the tree is locked at the moment.
+    pub fn try_unwatch(&self, key: &[u8], id: u64) -> bool {
+        self.0.try_lock().map(|mut state| state.unwatch(key, id)).is_some()
     }
 
     pub fn counts(&self) -> Counts {
@@ -156,5 +164,9 @@ impl Rows for Stored<'_> {
 
     fn delete(&mut self, key: &[u8]) {
         self.store.bucket_delete(Bucket::V2, key);
+    }
+
+    fn delete_all(&mut self, keys: Vec<Bytes>) {
+        self.store.bucket_delete_all(Bucket::V2, keys);
     }
 }

@@ -9,7 +9,7 @@ use crate::member::jobs::defrag::AutoDefrag;
 use crate::member::jobs::hashes::CompactionHashes;
 use crate::member::jobs::quota::{Effect, Quota, Usage};
 use crate::member::jobs::routine::{Action, CompactionCheckJob, Facts, Outcome, PeriodicCheckJob, Routine};
-use crate::member::jobs::v2_expiry::Expiry;
+use crate::member::jobs::v2_expiry::{Expiry, is_urgent};
 use crate::mvcc::HashKv;
 use crate::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
@@ -188,6 +188,22 @@ fn the_leader_removes_expired_v2_keys_without_flooding_the_log() {
         expiry.changed(next_ms.map(|ms: i64| ms * 1_000_000));
         assert_eq!(expiry.check(now, unix_ns, leads).is_some(), proposes, "at {at_ms} ms");
         assert_eq!(expiry.wait_ms(now, unix_ns, leads), wait_ms, "at {at_ms} ms");
+    }
+}
+
+#[test]
+fn a_postponed_expiry_wakes_the_job_only_if_the_former_one_was_due() {
+    // The former and the new expiry at the time 10, and whether the job must wake.
+    let cases = [
+        (None, Some(20), true),
+        (Some(20), Some(15), true),
+        (Some(20), Some(30), false),
+        (Some(20), None, false),
+        (Some(10), Some(30), true),
+        (Some(10), Some(10), false),
+    ];
+    for (old_ns, new_ns, wakes) in cases {
+        assert_eq!(is_urgent(old_ns, new_ns, || 10), wakes, "from {old_ns:?} to {new_ns:?}");
     }
 }
 

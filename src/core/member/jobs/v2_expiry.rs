@@ -25,7 +25,7 @@ pub struct Expiry {
 }
 
 /// One turn of the job's loop: the entry to propose in the term that this member leads, and the time until the next
-/// turn. The host also calls this when the keys or the leader change.
+/// turn. The host also calls this when the leader changes, and for a change of the keys that [`is_urgent`].
 pub fn step(
     expiry: &mut Expiry,
     (now, unix_ns): (Instant, i64),
@@ -36,10 +36,21 @@ pub fn step(
     (expiry.check(now, unix_ns, leads).filter(is_known), expiry.wait_ms(now, unix_ns, leads))
 }
 
+/// Whether the job needs a turn at once, because the next expiry has moved from `old_ns` to `new_ns`. Most writes with
+/// a TTL only postpone it, which the job notices in the turn that it has planned.
+pub fn is_urgent(old_ns: Option<i64>, new_ns: Option<i64>, unix_ns: impl FnOnce() -> i64) -> bool {
+    match (old_ns, new_ns) {
+        (_, None) => false,
+        (None, Some(_)) => true,
+        // After an expiry, the job has planned the long pause that is meant for a lost entry.
+        (Some(old_ns), Some(new_ns)) => new_ns < old_ns || (new_ns > old_ns && old_ns <= unix_ns()),
+    }
+}
+
 impl Expiry {
-    /// Takes the time at which the next key expires; `None` if no key has a TTL.
-    pub fn changed(&mut self, next_ns: Option<i64>) {
-        self.next_ns = next_ns;
+    /// Takes the time at which the next key expires; `None` if no key has a TTL. Returns the former time.
+    pub fn changed(&mut self, next_ns: Option<i64>) -> Option<i64> {
+        std::mem::replace(&mut self.next_ns, next_ns)
     }
 
     /// Returns the entry that is due. The caller proposes it only in the term that this member leads.

@@ -19,11 +19,18 @@ use super::node::{Content, Node};
 pub trait Rows {
     fn put(&mut self, key: &[u8], value: &[u8]);
     fn delete(&mut self, key: &[u8]);
+
+    /// Deletes the rows with these keys, which are sorted.
+    fn delete_all(&mut self, keys: Vec<Bytes>) {
+        keys.iter().for_each(|key| self.delete(key));
+    }
 }
 
 pub(super) const STATE: &[u8] = b"s";
 const NODE: u8 = b'n';
 const EVENT: u8 = b'e';
+/// The length of the key of a node or an event.
+const KEY_BYTES: usize = 9;
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct StateRow {
@@ -80,16 +87,16 @@ struct ImageRow {
     created: u64,
 }
 
-pub(super) fn node_key(id: u64) -> [u8; 9] {
+fn node_key(id: u64) -> [u8; KEY_BYTES] {
     key(NODE, id)
 }
 
-pub(super) fn event_key(index: u64) -> [u8; 9] {
+pub(super) fn event_key(index: u64) -> [u8; KEY_BYTES] {
     key(EVENT, index)
 }
 
-fn key(kind: u8, number: u64) -> [u8; 9] {
-    let mut key = [kind; 9];
+fn key(kind: u8, number: u64) -> [u8; KEY_BYTES] {
+    let mut key = [kind; KEY_BYTES];
     key[1..].copy_from_slice(&number.to_be_bytes());
     key
 }
@@ -103,6 +110,16 @@ pub(super) fn put_node(rows: &mut dyn Rows, directory: u64, name: &[u8], node: &
     let (name, created, modified, expires) = (Bytes::copy_from_slice(name), node.created, node.modified, node.expires);
     let row = NodeRow { directory, name, created, modified, expires, value };
     rows.put(&node_key(node.id), &row.encode_to_vec());
+}
+
+/// Deletes the rows of the nodes with these numbers.
+pub(super) fn delete_nodes(rows: &mut dyn Rows, mut ids: Vec<u64>) {
+    if let [id] = ids[..] {
+        return rows.delete(&node_key(id));
+    }
+    ids.sort_unstable();
+    let keys = Bytes::from(Vec::from_iter(ids.into_iter().map(node_key)).into_flattened());
+    rows.delete_all(keys.chunks(KEY_BYTES).map(|key| keys.slice_ref(key)).collect());
 }
 
 pub(super) fn put_event(rows: &mut dyn Rows, event: &Event) {

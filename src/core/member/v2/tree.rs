@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::error::Code;
 use super::node::{Content, Name, Node, Nodes};
 use super::path;
-use super::rows::{NodeRow, Rows, node_key, put_node};
+use super::rows::{NodeRow, Rows, delete_nodes, put_node};
 
 /// The number of the root.
 pub(super) const ROOT: u64 = 0;
@@ -127,12 +127,14 @@ impl Tree {
     pub(super) fn remove(&mut self, path: &[u8], rows: &mut dyn Rows) -> Arc<Node> {
         let (_, nodes, name) = reach(&mut self.root, path);
         let removed = nodes.remove(name).expect(FOUND);
+        let mut ids = Vec::new();
         removed.visit(path, |_, node| {
-            rows.delete(&node_key(node.id));
+            ids.push(node.id);
             if node.expires != 0 {
                 self.expiring.remove(&(node.expires, node.id));
             }
         });
+        delete_nodes(rows, ids);
         removed
     }
 
