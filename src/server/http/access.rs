@@ -30,24 +30,17 @@ pub struct Access {
 }
 
 pub(super) async fn check_host(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
-    if let Some(fault) = host_fault(&request) {
-        let mut refused = (StatusCode::BAD_REQUEST, format!("400 Bad Request: {fault}")).into_response();
-        // As in Go, the connection is closed after this response.
-        refused.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-        return after(request, refused).await;
+    match host_refusal(&access, &request) {
+        Some(refused) => after(request, refused).await,
+        None => next.run(request).await,
     }
-    // A browser that was tricked into a request to this server would refuse the server's certificate.
-    let is_encrypted = request.extensions().get::<Account>().is_some_and(Account::is_encrypted);
-    let host = host_name(&request);
-    if !is_encrypted && !allows(&access.hosts, &host) {
-        tracing::warn!(host = host.as_str(), "rejecting HTTP request to prevent DNS rebinding attacks");
-        let refused = plain(StatusCode::MISDIRECTED_REQUEST, format!("{}\n", refusal(&host)));
-        return after(request, refused).await;
-    }
-    next.run(request).await
 }
 
+/// All checks are one layer, because axum clones the inner layers for each request at each layer.
 pub(super) async fn control(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
+    if let Some(refused) = host_refusal(&access, &request) {
+        return after(request, refused).await;
+    }
     let origin = access.named_origin(request.headers());
     let mut response = if let (None, Some(why)) = (&origin, access.refuses_page(&request)) {
         after(request, plain(StatusCode::FORBIDDEN, why.to_owned())).await
@@ -81,6 +74,23 @@ pub(crate) async fn refuse_named(State(node): State<Arc<Node>>, request: Request
         return after(request, plain(StatusCode::BAD_REQUEST, text.to_owned())).await;
     }
     next.run(request).await
+}
+
+fn host_refusal(access: &Access, request: &Request) -> Option<Response> {
+    if let Some(fault) = host_fault(request) {
+        let mut refused = (StatusCode::BAD_REQUEST, format!("400 Bad Request: {fault}")).into_response();
+        // As in Go, the connection is closed after this response.
+        refused.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        return Some(refused);
+    }
+    // A browser that was tricked into a request to this server would refuse the server's certificate.
+    let is_encrypted = request.extensions().get::<Account>().is_some_and(Account::is_encrypted);
+    let host = host_name(request);
+    if is_encrypted || allows(&access.hosts, &host) {
+        return None;
+    }
+    tracing::warn!(host = host.as_str(), "rejecting HTTP request to prevent DNS rebinding attacks");
+    Some(plain(StatusCode::MISDIRECTED_REQUEST, format!("{}\n", refusal(&host))))
 }
 
 fn allows(list: &BTreeSet<String>, who: &str) -> bool {

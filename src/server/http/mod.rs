@@ -88,9 +88,7 @@ pub(crate) fn router_with(member: Arc<dyn Health>, request_limit: Duration, metr
 
 /// Applies the checks of [`access`] to all requests for `pages`.
 pub fn guarded(pages: Router, access: access::Access) -> Router {
-    let access = Arc::new(access);
-    let pages = pages.layer(from_fn_with_state(access.clone(), access::control));
-    pages.layer(from_fn_with_state(access, access::check_host))
+    pages.layer(from_fn_with_state(Arc::new(access), access::control))
 }
 
 /// Applies only the check of `Host`, for pages that have no CORS headers.

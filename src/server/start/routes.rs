@@ -64,7 +64,8 @@ pub(super) fn client_routes(config: &Config, member: &Running) -> ((Router, Opti
         warn!("--experimental-enable-v2v3 has no effect without --enable-v2");
     }
     pages = http::guarded(pages, config.access());
-    if config.enable_grpc_gateway {
+    // A certificate names a user only with `--client-cert-auth`.
+    if config.enable_grpc_gateway && config.client_tls.client_cert_auth {
         pages = pages.layer(axum::middleware::from_fn_with_state(node.clone(), http::access::refuse_named));
     }
     ((services, direct), pages)

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
@@ -61,12 +61,12 @@ pub(crate) fn router(
     stats: Arc<Stats>,
     v3_keys: Option<V3Keys>,
 ) -> Router {
-    let record = axum::middleware::from_fn_with_state(node.telemetry.clone(), record::record);
     let api = Api { node, reconfigure, stats, v3_keys: v3_keys.map(Arc::new) };
-    Router::new().route("/v2/{*path}", any(answer).layer(record)).with_state(api)
+    let recorded = move |request| record::record(api.node.telemetry.clone(), request, |request| answer(api, request));
+    Router::new().route("/v2/{*path}", any(recorded))
 }
 
-async fn answer(State(api): State<Api>, request: Request) -> Response {
+async fn answer(api: Api, request: Request) -> Response {
     // Go decodes the path before it looks for the page.
     let Ok(decoded) = unescape_url(request.uri().path().as_bytes(), false) else {
         // As in Go, the connection is closed after this response.

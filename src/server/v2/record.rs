@@ -4,9 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::{Method, StatusCode};
-use axum::middleware::Next;
 use axum::response::Response;
 use lockstep_host::golang::unescape_url;
 
@@ -36,7 +35,11 @@ struct Record {
     status: Option<StatusCode>,
 }
 
-pub(super) async fn record(State(telemetry): State<Arc<Telemetry>>, mut request: Request, next: Next) -> Response {
+pub(super) async fn record<F: Future<Output = Response>>(
+    telemetry: Arc<Telemetry>,
+    mut request: Request,
+    answer: impl FnOnce(Request) -> F,
+) -> Response {
     let path = request.uri().path();
     let key = unescape_url(path.as_bytes(), false).ok().and_then(|path| Some(path.strip_prefix(b"/v2/keys")?.to_vec()));
     let is_covered = |key: Vec<u8>| match *request.method() {
@@ -53,7 +56,7 @@ pub(super) async fn record(State(telemetry): State<Arc<Telemetry>>, mut request:
     let mut record =
         Record { telemetry, checked: Arc::default(), account, began: Instant::now(), audited, status: None };
     request.extensions_mut().insert(record.checked.clone());
-    let response = next.run(request).await;
+    let response = answer(request).await;
     record.status.replace(response.status());
     response
 }
