@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use super::beat;
 use super::blocking::{Pool, SPARE_THREADS};
 use super::spread::{Load, Spread};
+use crate::node::heap;
 
 /// A handle to the threads that serve clients. Clones are cheap, and the threads end when the last clone is
 /// dropped.
@@ -62,7 +63,10 @@ impl Workers {
         let mut pool = Pool::for_cores(count);
         // The last runtime starts first, and has the threads of the pool.
         let threads = |number| if number == count { pool.threads() } else { SPARE_THREADS };
-        let build = |number| Builder::new_current_thread().max_blocking_threads(threads(number)).enable_all().build();
+        let build = |number| {
+            let mut builder = Builder::new_current_thread();
+            builder.max_blocking_threads(threads(number)).on_thread_park(heap::follow_releases).enable_all().build()
+        };
         let unstarted = (1..=count).map(build).collect::<io::Result<Vec<_>>>()?;
         pool.runtime = unstarted.last().map(|runtime| runtime.handle().clone());
         let handles = unstarted.iter().rev().map(|runtime| runtime.handle().clone()).collect();

@@ -11,6 +11,7 @@ use lockstep_proto::raftpb::Entry;
 use prost::Message;
 
 use super::{Pace, Wires};
+use crate::node::heap;
 use crate::telemetry::slow::Outcome;
 use crate::telemetry::stages::Stage;
 use crate::telemetry::{Telemetry, Who};
@@ -73,6 +74,7 @@ impl ApplyThread {
             }
             timer.follow(&self.stage, || self.wires.node.now());
             let commit_at = timer.deadline().map(|at| self.wires.node.clock.real(at));
+            heap::follow_releases();
             inbox.set_eager(self.stage.awaits_log());
             if inbox.take(&mut waiting, commit_at.into_iter().chain(compact_at).min()).is_err() {
                 return;

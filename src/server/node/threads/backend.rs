@@ -10,6 +10,7 @@ use lockstep_host::os::disk_space::{DiskSpace, Work};
 use lockstep_host::os::queue::Receiver;
 
 use super::Wires;
+use crate::node::heap;
 
 /// A defragmentation of a store in use pauses between its steps, so that other work can use the disk and the processor.
 /// A pause is twice as long as the step before it, but at least `DEFRAGMENT_PAUSE` and at most
@@ -27,6 +28,8 @@ pub(super) struct BackendThread {
     defragmenting_since: StdInstant,
     /// When the next defragmentation step is due. Commits in between do not postpone this step.
     defragment_next: StdInstant,
+    /// Whether a replaced file had readers at the last look.
+    had_old_files: bool,
 }
 
 /// A commit waits while the disk is full.
@@ -41,7 +44,14 @@ impl Space for WaitForSpace<'_> {
 impl BackendThread {
     pub(super) fn new(stage: BackendStage, wires: Wires) -> BackendThread {
         let now = StdInstant::now();
-        BackendThread { stage, wires, out: Vec::new(), defragmenting_since: now, defragment_next: now }
+        BackendThread {
+            stage,
+            wires,
+            out: Vec::new(),
+            defragmenting_since: now,
+            defragment_next: now,
+            had_old_files: false,
+        }
     }
 
     pub(super) fn run(mut self, inbox: Receiver<ToBackend>) {
@@ -66,8 +76,13 @@ impl BackendThread {
         }
     }
 
-    fn wake_at(&self) -> Option<StdInstant> {
-        let looks_again = close_old_files(&self.stage).then(|| StdInstant::now() + OLD_FILES_PAUSE);
+    fn wake_at(&mut self) -> Option<StdInstant> {
+        let has_old_files = close_old_files(&self.stage);
+        if std::mem::replace(&mut self.had_old_files, has_old_files) && !has_old_files {
+            // Their caches are free.
+            heap::release();
+        }
+        let looks_again = has_old_files.then(|| StdInstant::now() + OLD_FILES_PAUSE);
         self.stage.backend().is_defragmenting().then_some(self.defragment_next).or(looks_again)
     }
 
@@ -120,7 +135,7 @@ impl BackendThread {
         }
         self.out.drain(..).for_each(|output| self.wires.deliver(output));
         if matches!(done, Done::Defragmented { .. } | Done::Installed) {
-            crate::node::heap::release();
+            heap::release();
         }
         done != Done::Stopped
     }

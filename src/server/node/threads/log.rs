@@ -8,6 +8,7 @@ use lockstep_host::os::disk_space::Work;
 use lockstep_host::os::queue::Receiver;
 
 use super::Wires;
+use crate::node::heap;
 
 pub(super) struct LogThread {
     stage: LogStage,
@@ -51,6 +52,7 @@ impl LogThread {
         let node = self.wires.node.clone();
         let mut waiting = Vec::new();
         while !self.stage.is_stopped() {
+            heap::follow_releases();
             let sleep_ms = self.stage.wake_at().map(|at| at.saturating_since(node.now()));
             let wake_at = sleep_ms.map(|ms| StdInstant::now() + Duration::from_millis(ms));
             inbox.take_arrived(&mut waiting);
