@@ -142,7 +142,7 @@ impl Process {
     }
 
     fn keys_of(&mut self, lease: i64) -> Vec<Bytes> {
-        match self.apply.applier_mut().step([Input::LeaseKeys { id: 0, lease }]).pop() {
+        match self.apply.applier_mut().step([Input::LeaseKeys { id: 0, lease, max_keys: usize::MAX }]).pop() {
             Some(Effect::Reply(Reply { result: Ok(Response::LeaseKeys(keys)), .. })) => keys,
             _ => Vec::new(),
         }

@@ -154,7 +154,7 @@ impl SimMember {
         let process = self.process.as_mut()?;
         let id = process.next_id(self.id);
         process.requests.insert(id);
-        process.ask_apply(apply::Input::LeaseKeys { id, lease });
+        process.ask_apply(apply::Input::LeaseKeys { id, lease, max_keys: usize::MAX });
         Some(id)
     }
 }

@@ -41,7 +41,7 @@ mod batch;
 mod clearance;
 pub(crate) mod cluster_state;
 mod fairness;
-mod heap;
+pub(crate) mod heap;
 pub(crate) mod leases;
 pub(crate) mod lifecycle;
 mod mending;
@@ -370,10 +370,15 @@ impl Node {
 
     /// The keys that are attached to a lease, as of the last entry that this member has applied.
     pub(crate) async fn lease_keys(&self, lease: i64) -> Result<Vec<Bytes>, EtcdError> {
-        // The apply thread copies the keys. With one question at a time, entries do not wait for many copies.
+        const FEW_KEYS: usize = 128;
+        let keys = self.ask_for_keys(|id| apply::Input::LeaseKeys { id, lease, max_keys: FEW_KEYS }).await?;
+        if keys.len() < FEW_KEYS {
+            return Ok(keys);
+        }
+        // The apply thread copies the keys. With one long list at a time, entries do not wait for many copies.
         let turn = tokio::time::timeout(self.request_timeout, self.leases.listing_turn()).await;
         let _turn = turn.map_err(|_| EtcdError::Timeout)?;
-        self.ask_for_keys(|id| apply::Input::LeaseKeys { id, lease }).await
+        self.ask_for_keys(|id| apply::Input::LeaseKeys { id, lease, max_keys: usize::MAX }).await
     }
 
     /// The few keys of a lease that decide whether a user may read, or write, all of them.

@@ -58,7 +58,7 @@ fn a_lease_is_stored_in_the_format_of_etcd() {
     let attachments = vec![("a".into(), 0x0102), ("b".into(), 99)];
     let mut found = Table::load([record.as_slice()], attachments).expect("sound");
     assert_eq!(found.take_changes(), [Change::Granted { id: 0x0102, ttl_s: 300, remaining_s: 100 }]);
-    assert_eq!(found.keys(0x0102), Some(vec!["a".into()]));
+    assert_eq!(Vec::from_iter(found.keys_from(0x0102, b"")), ["a"]);
     assert_eq!(found.lease_of(b"b"), None, "its lease does not exist");
     for damaged in [&[0xff_u8][..], &[16, 5], &[8, 5]] {
         assert!(Table::load([damaged], Vec::new()).is_err(), "{damaged:?} is no lease");
@@ -84,8 +84,7 @@ fn keys_follow_the_puts_and_deletions_of_entries() {
     ];
     for (changes, first, second) in steps {
         table.follow(changes);
-        let keys =
-            |id| table.keys(id).expect("granted").iter().map(|k| k.escape_ascii().to_string()).collect::<Vec<_>>();
+        let keys = |id| table.keys_from(id, b"").map(|k| k.escape_ascii().to_string()).collect::<Vec<_>>();
         assert_eq!((keys(1).join(" "), keys(2).join(" ")), (first.to_owned(), second.to_owned()), "{changes:?}");
     }
     table.revoke(2);

@@ -35,8 +35,8 @@ pub enum Input {
     CompactStep,
     /// Provide a view of the store for a snapshot: a follower needs log entries that have been released.
     Snapshot,
-    /// List the keys that are attached to `lease`. The answer is an [`Effect::Reply`] with this `id`.
-    LeaseKeys { id: u64, lease: i64 },
+    /// List the first `max_keys` keys that are attached to `lease`. The answer is an [`Effect::Reply`] with this `id`.
+    LeaseKeys { id: u64, lease: i64, max_keys: usize },
     /// Like [`Input::LeaseKeys`], but asks only for the few keys that decide whether a user may read, or write, all.
     DecidingKeys { id: u64, lease: i64, user: String, writes: bool },
     /// Free the unused disk space in the store's file. The answer is an [`Effect::Reply`] with this `id`, and is

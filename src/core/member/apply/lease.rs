@@ -43,16 +43,9 @@ pub(super) fn delete_keys(
     Ok(Operations { deletes, ..Operations::default() })
 }
 
-/// The keys of a lease. The table still has those that a sweep is about to delete.
-pub(super) fn keys(store: &Store, table: &Table, id: i64) -> Option<Vec<Bytes>> {
-    let mut keys = table.keys(id)?;
-    keys.retain(|key| store.sweeps() == 0 || store.has(key));
-    Some(keys)
-}
-
-/// The first of the [`keys`] of a lease from the key `from` on.
-pub(super) fn first_key(store: &Store, table: &Table, id: i64, from: &[u8]) -> Option<Bytes> {
-    table.keys_from(id, from).find(|key| store.sweeps() == 0 || store.has(key)).cloned()
+/// The keys of a lease from the key `from` on. The table still has those that a sweep is about to delete.
+pub(super) fn keys(store: &Store, table: &Table, id: i64, from: &[u8]) -> impl Iterator<Item = Bytes> {
+    table.keys_from(id, from).filter(|key| store.sweeps() == 0 || store.has(key)).cloned()
 }
 
 /// Completes a revocation: removes the lease itself, after [`delete_keys`] has deleted its keys.

@@ -357,8 +357,9 @@ impl Applier {
                 let meta = SnapshotMeta { index: view.applied_index(), term: view.term(), conf_state };
                 step.after.push(Effect::Snapshot { view, meta });
             }
-            Input::LeaseKeys { id, lease } => {
-                let keys = lease::keys(&self.store, &self.leases, lease).ok_or(EtcdError::LeaseNotFound);
+            Input::LeaseKeys { id, lease, max_keys } => {
+                let keys = || lease::keys(&self.store, &self.leases, lease, b"").take(max_keys).collect();
+                let keys = self.leases.exists(lease).then(keys).ok_or(EtcdError::LeaseNotFound);
                 step.after.push(Effect::Reply(Reply { id, result: keys.map(Response::LeaseKeys) }));
             }
             Input::DecidingKeys { id, lease, user, writes } => {
@@ -565,7 +566,7 @@ impl Applier {
     }
 
     fn deciding_keys(&self, lease: i64, user: &str, writes: bool) -> Vec<Bytes> {
-        self.auth.deciding_keys(user, writes, |from| lease::first_key(&self.store, &self.leases, lease, from))
+        self.auth.deciding_keys(user, writes, |from| lease::keys(&self.store, &self.leases, lease, from).next())
     }
 
     /// Runs a command and returns its result. Returns `None` for a physical compaction, which is answered only after

@@ -119,7 +119,7 @@ impl Table {
     }
 
     /// Removes a lease, and returns whether it existed. The caller must delete the lease's keys from the store in
-    /// the same batch. To know these keys, call [`Table::keys`] first.
+    /// the same batch. To know these keys, call `take_keys` first.
     pub fn revoke(&mut self, id: i64) -> bool {
         let Some(lease) = self.leases.remove(&id) else { return false };
         for key in lease.keys.iter() {
@@ -139,13 +139,8 @@ impl Table {
         true
     }
 
-    /// The keys attached to a lease, in key order; `None` if the lease does not exist.
-    pub fn keys(&self, id: i64) -> Option<Vec<Bytes>> {
-        Some(self.leases.get(&id)?.keys.iter().cloned().collect())
-    }
-
     /// The keys attached to a lease from the key `from` on, in order.
-    pub(crate) fn keys_from(&self, id: i64, from: &[u8]) -> impl Iterator<Item = &Bytes> {
+    pub fn keys_from(&self, id: i64, from: &[u8]) -> impl Iterator<Item = &Bytes> {
         let (one, many) = match self.leases.get(&id).map(|lease| &lease.keys) {
             Some(Keys::One(one)) if **one >= *from => (Some(one), None),
             Some(Keys::Many(many)) => (None, Some(many.range::<[u8], _>((Bound::Included(from), Bound::Unbounded)))),
