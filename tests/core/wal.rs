@@ -560,6 +560,24 @@ fn a_new_log_is_small_and_its_segments_double() {
 }
 
 #[test]
+fn a_segment_that_is_used_once_gets_zeros_only_for_small_syncs() {
+    // The full size of a segment, the bytes of each sync, and whether the second segment gets zeros.
+    for (segment_bytes, size, has_zeros) in [(4 << 20, 8_000, true), (4 << 20, 50_000, false), (2 << 20, 50_000, true)]
+    {
+        let disk = MemDisk::new();
+        let mut wal = create(&disk, Options { segment_bytes, sync: true });
+        let spare = (1..).find_map(|index| {
+            wal.append(None, &[entry(index, 1, size)]).unwrap();
+            wal.sync().unwrap();
+            wal.spare()
+        });
+        let before = disk.counters().set_lens;
+        spare.unwrap().prepare().unwrap();
+        assert_eq!(disk.counters().set_lens == before, has_zeros, "syncs of {size} in segments of {segment_bytes}");
+    }
+}
+
+#[test]
 fn the_log_goes_on_while_its_spare_is_being_prepared() {
     let disk = MemDisk::new();
     let mut wal = create(&disk, SMALL);

@@ -58,6 +58,11 @@ pub trait DiskFile: Send + Sync + Debug {
 
     /// Asks the system to drop the file from its page cache, except for data that is not on the disk yet.
     fn uncache(&self) {}
+
+    /// An offset from which the file was never written, and so reads as zeros. `None` if that is not known.
+    fn unwritten_from(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// Reads like [`DiskFile::read_at`], but retries once after an error, which may be transient. This is safe because
@@ -83,6 +88,10 @@ pub trait Disk: Send + Sync + Debug {
     fn remove(&self, path: &str) -> io::Result<()>;
     /// The target of a symbolic link; `None` if `path` is something else, or the disk has no links.
     fn link_target(&self, _path: &str) -> Option<String> {
+        None
+    }
+    /// The free space for new files in a directory; `None` if it is not known.
+    fn free_bytes(&self, _path: &str) -> Option<u64> {
         None
     }
     fn sync_dir(&self, path: &str) -> io::Result<()>;

@@ -59,9 +59,14 @@ impl Cursor {
         let Some(end) = offset.checked_add(count).filter(|end| *end <= self.len) else { return Ok(None) };
         if offset < self.start || end > self.start + self.buffer.len() as u64 {
             let stop = self.len.min(offset + count.max(self.read_ahead));
+            // The buffer usually has the beginning of the record already.
+            let passed = offset.checked_sub(self.start).unwrap_or(u64::MAX).min(self.buffer.len() as u64);
+            self.buffer.drain(..passed as usize);
+            let kept = self.buffer.len();
             self.buffer.resize((stop - offset) as usize, 0);
             self.start = offset;
-            self.file.read_at(offset, &mut self.buffer).map_err(Error::io("read", &self.path))?;
+            let read = self.file.read_at(offset + kept as u64, &mut self.buffer[kept..]);
+            read.inspect_err(|_| self.buffer.clear()).map_err(Error::io("read", &self.path))?;
         }
         let from = (offset - self.start) as usize;
         Ok(Some(&self.buffer[from..from + count as usize]))

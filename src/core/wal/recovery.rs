@@ -109,6 +109,7 @@ impl Wal {
             preparation: Arc::default(),
             buffer: Vec::new(),
             written: 0,
+            syncs: 0,
             failed: None,
             disk,
         };
@@ -211,6 +212,7 @@ struct Leftovers {
 
 /// Verifies the last segment, and finds the end of the log.
 fn check_last(replay: &mut Replay, segment: &Segment, header: &Header, dir: &str) -> Result<Tail, Error> {
+    let zeros_from = segment.file.zeros_from();
     let mut cursor = Cursor::new(segment.file.clone(), &segment.path)?;
     let mut at = first_position(header);
     let mut synced_to = HEADER_BYTES;
@@ -233,16 +235,17 @@ fn check_last(replay: &mut Replay, segment: &Segment, header: &Header, dir: &str
         let what = format!("the checksum of the sector at offset {sector} is wrong");
         return Err(Error::corrupt(&segment.path, at.offset, what));
     }
-    let leftovers = scan_after(&mut cursor, &segment.path, at)?;
+    let leftovers = scan_after(&mut cursor, &segment.path, at, zeros_from)?;
     Ok(Tail { end: at, len: cursor.len(), synced_to, leftovers })
 }
 
 /// Scans the rest of the segment after `end`, the end of the last valid record. Fails if a mark follows, which
 /// proves that the invalid record at `end` was durable. Otherwise, returns what an interrupted write has left there.
-fn scan_after(cursor: &mut Cursor, path: &str, end: Position) -> Result<Leftovers, Error> {
+/// No record begins at or after `zeros_from`.
+fn scan_after(cursor: &mut Cursor, path: &str, end: Position, zeros_from: u64) -> Result<Leftovers, Error> {
     let mut leftovers = Leftovers::default();
     let mut offset = end.offset;
-    while offset + PREFIX_BYTES <= cursor.len() {
+    while offset + PREFIX_BYTES <= cursor.len() && offset < zeros_from {
         let count = SCAN_BYTES.min((cursor.len() - offset) / PREFIX_BYTES * PREFIX_BYTES);
         let chunk = cursor.bytes(offset, count)?.unwrap_or_default();
         // A fast path: most segments contain only zeros after their last record.
@@ -288,7 +291,7 @@ fn settle(builder: &Builder<'_>, segment: &Segment, tail: &Tail) -> Result<Optio
         // bytes, and overwrite them too.
         loop {
             let mut cursor = Cursor::new(segment.file.clone(), &segment.path)?;
-            let again = scan_after(&mut cursor, &segment.path, tail.end)?;
+            let again = scan_after(&mut cursor, &segment.path, tail.end, u64::MAX)?;
             if again.end <= wiped {
                 break;
             }

@@ -79,6 +79,11 @@ impl Sectors {
         self.file.uncache();
     }
 
+    /// A logical offset from which the file has only zeros. Reading the file may raise it.
+    pub(super) fn zeros_from(&self) -> u64 {
+        self.file.unwritten_from().map_or(u64::MAX, |offset| offset.div_ceil(SECTOR_BYTES) * DATA_BYTES)
+    }
+
     pub(super) fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         if out.is_empty() {
             return Ok(());

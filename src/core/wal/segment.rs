@@ -104,9 +104,7 @@ impl Builder<'_> {
 
     /// Makes a spare at once, and returns its name. Its blocks are reserved but not written, so its fsyncs are slower.
     pub(super) fn quick_spare(&self) -> Result<String, Error> {
-        let bytes = self.file_bytes();
-        self.create(BUILDING, |file| file.reserve(bytes).and_then(|()| file.set_len(bytes)))
-            .map(|_| BUILDING.to_owned())
+        self.create(BUILDING, |file| self.reserve(file)).map(|_| BUILDING.to_owned())
     }
 
     pub(super) fn sync_file(&self, file: &Sectors, path: &str) -> Result<(), Error> {
@@ -119,6 +117,11 @@ impl Builder<'_> {
 
     pub(super) fn sync_dir(&self) -> Result<(), Error> {
         if self.sync { self.disk.sync_dir(self.dir).map_err(Error::io("fsync", self.dir)) } else { Ok(()) }
+    }
+
+    fn reserve(&self, file: &dyn DiskFile) -> io::Result<()> {
+        file.reserve(self.file_bytes())?;
+        file.set_len(self.file_bytes())
     }
 
     /// Writes the zeros in small steps. Written at once, they would delay the fsyncs of other files by a tenth of a
@@ -184,14 +187,21 @@ pub struct Spare {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: String,
     pub(super) bytes: u64,
+    /// With `false`, the file's blocks are only reserved.
+    pub(super) fills: bool,
     pub(super) sync: bool,
     pub(super) preparation: Arc<Preparation>,
 }
 
 impl Spare {
+    /// Does nothing if the file would take more than half of the free space. The store may need that sooner.
     pub fn prepare(self) -> Result<(), Error> {
+        if self.disk.free_bytes(&self.dir).is_some_and(|free| free / 2 < self.bytes) {
+            return Ok(());
+        }
         let builder = Builder { disk: &*self.disk, dir: &self.dir, bytes: self.bytes, sync: self.sync };
-        let from = builder.create(FRESH_BUILDING, |file| builder.fill(file))?;
+        let make = if self.fills { Builder::fill } else { Builder::reserve };
+        let from = builder.create(FRESH_BUILDING, |file| make(&builder, file))?;
         let file = self.disk.open(&from, Open::Existing).map_err(Error::io("open", &from))?;
         let file = Sectors::new(file);
         builder.sync_file(&file, &from)?;

@@ -21,6 +21,8 @@ use crate::tunable::Tunable;
 const STATE_RECORD_BYTES: u64 = 64;
 /// The size of a log's first segment. A member fills it with zeros before it serves, and most members never write more.
 const FIRST_SEGMENT_BYTES: Tunable = Tunable::new(1 << 20, 2 << 10);
+/// About what a file system writes to its journal when a sync covers blocks that were only reserved.
+const JOURNAL_BYTES: Tunable = Tunable::new(16 << 10, 32);
 /// A buffer that is larger than this is freed after use, so that one huge batch does not occupy memory permanently.
 const BUFFER_KEPT_BYTES: usize = 4 << 20;
 
@@ -79,6 +81,8 @@ pub struct Wal {
     pub(super) buffer: Vec<u8>,
     /// The number of bytes that were written since the log was opened.
     pub(super) written: u64,
+    /// The number of syncs of these records.
+    pub(super) syncs: u64,
     pub(super) failed: Option<String>,
 }
 
@@ -128,6 +132,7 @@ impl Wal {
             preparation: Arc::default(),
             buffer: Vec::new(),
             written: 0,
+            syncs: 0,
             failed: None,
             disk,
         })
@@ -253,6 +258,7 @@ impl Wal {
         }
         let result = self.builder().sync_file(&self.file, &self.path);
         sometimes!(result.is_err(), "fsync of the log failed");
+        self.syncs += 1;
         if !mutation!(FsyncErrorIgnored) {
             self.keep(result)?;
         }
@@ -310,10 +316,15 @@ impl Wal {
         if is_early || self.failed.is_some() || !self.spares.is_empty() || !self.preparation.begin() {
             return None;
         }
+        // Zeros spare each later sync a write to the journal. A segment below the full size is not recycled, so its
+        // zeros are worth their bytes only if syncs are small.
+        let bytes = self.options.bytes_of(self.at.sequence + 1);
+        let fills = bytes == self.options.segment_bytes || self.written <= self.syncs * JOURNAL_BYTES.get_u64();
         Some(Spare {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
-            bytes: self.options.bytes_of(self.at.sequence + 1),
+            bytes,
+            fills,
             sync: self.options.sync,
             preparation: self.preparation.clone(),
         })

@@ -135,6 +135,10 @@ impl Disk for RealDisk {
         Some(self.locate(path).ok()?.read_link().ok()?.display().to_string())
     }
 
+    fn free_bytes(&self, path: &str) -> Option<u64> {
+        free_bytes(&self.locate(path).ok()?).ok()
+    }
+
     fn sync_dir(&self, path: &str) -> io::Result<()> {
         let path = self.locate(path)?;
         let mut unsynced = self.unsynced.lock();
@@ -254,6 +258,14 @@ impl DiskFile for RealFile {
     fn uncache(&self) {
         // The call is only advice, so its result does not matter.
         let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
+    }
+
+    /// Blocks that are only reserved count as a hole until they are cached. No read or write uses the file's position.
+    #[cfg(target_os = "linux")]
+    fn unwritten_from(&self) -> Option<u64> {
+        use rustix::fs::{SeekFrom, seek};
+        let hole = seek(&self.file, SeekFrom::Hole(0)).ok()?;
+        (seek(&self.file, SeekFrom::Data(hole)) == Err(rustix::io::Errno::NXIO)).then_some(hole)
     }
 }
 

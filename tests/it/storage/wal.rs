@@ -19,6 +19,28 @@ fn hard_state(term: u64, vote: u64, commit: u64) -> HardState {
     HardState { term: Some(term), vote: Some(vote), commit: Some(commit) }
 }
 
+/// A start skips the part of the last segment that was never written.
+#[test]
+fn corruption_is_refused_in_a_segment_without_zeros() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(dir.path()).unwrap());
+    let mut wal = Wal::create(disk.clone(), DIR, META, Options::default()).unwrap();
+    for index in 1..=4 {
+        wal.append(None, &[entry(index, 1, 300_000)]).unwrap();
+        wal.sync().unwrap();
+        wal.spare().into_iter().for_each(|spare| spare.prepare().unwrap());
+    }
+    drop(wal);
+    let last_index = || Wal::open(disk.clone(), DIR, Options::default(), 1).map(|(_, log)| log.last_index);
+    assert_eq!(last_index().unwrap(), 4);
+    // A sector of zeros is valid, so only the mark after the entry shows that it was durable.
+    let file = disk.open(&format!("{DIR}/{:016x}.seg", 2), lockstep_core::ports::disk::Open::Existing).unwrap();
+    file.write_at(8192, &[0; 512]).unwrap();
+    file.sync_data().unwrap();
+    file.uncache();
+    assert!(last_index().is_err_and(|error| error.to_string().contains("was durable")));
+}
+
 #[test]
 fn a_log_works_on_the_real_disk() {
     let dir = tempfile::tempdir().unwrap();
