@@ -1,9 +1,7 @@
 //! Computes what etcd's `snapshot status` prints, in one pass over all rows of all buckets.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
+use twox_hash::XxHash3_128;
 
 use super::ReadAt;
 use super::bbolt::{self, Db};
@@ -31,9 +29,40 @@ pub(crate) struct Counter {
     status: Status,
     is_history: bool,
     is_meta: bool,
-    /// The hashes of the keys that exist as of the last row. The keys themselves are not kept, because they could
-    /// be as large as the database.
-    keys: BTreeSet<u64>,
+    keys: LiveKeys,
+}
+
+/// Counts the keys that exist after a sequence of puts and deletions. It keeps their hashes, because the keys could be
+/// as large as the database. Sorting those in batches is several times faster than a tree.
+#[derive(Debug, Default)]
+struct LiveKeys {
+    /// The lowest bit of each hash is set for a put. Of equal hashes, the last one counts.
+    hashes: Vec<u64>,
+    /// So many of the first hashes are sorted, distinct, and of puts.
+    settled: usize,
+}
+
+impl LiveKeys {
+    fn push(&mut self, key: &[u8], is_put: bool) {
+        self.hashes.push((XxHash3_128::oneshot(key) as u64) << 1 | u64::from(is_put));
+        if self.hashes.len() > 2 * self.settled {
+            self.count();
+        }
+    }
+
+    fn count(&mut self) -> usize {
+        self.hashes.sort_by_key(|hash| hash >> 1);
+        self.hashes.dedup_by(|later, kept| {
+            let is_same = *later >> 1 == *kept >> 1;
+            if is_same {
+                *kept = *later;
+            }
+            is_same
+        });
+        self.hashes.retain(|hash| hash & 1 == 1);
+        self.settled = self.hashes.len();
+        self.settled
+    }
 }
 
 impl Counter {
@@ -50,19 +79,14 @@ impl Counter {
             // The row key of a put has 17 bytes. The row key of a deletion is longer: a 't' follows the revision.
             let place = key.get(..17).and_then(parse_row_key);
             self.status.revision = place.map_or(self.status.revision, |revision| revision.main);
-            let digest = Sha256::digest(header(value).map_or(&b""[..], |header| header.key));
-            let hash = u64::from_le_bytes(*digest.first_chunk().expect("32 bytes"));
-            match key.len() > 17 {
-                true => self.keys.remove(&hash),
-                false => self.keys.insert(hash),
-            };
+            self.keys.push(header(value).map_or(&b""[..], |header| header.key), key.len() <= 17);
         } else if self.is_meta && key == STORAGE_VERSION {
             self.status.version = Release::parse(value);
         }
     }
 
-    pub(crate) fn finish(self, total_bytes: u64) -> Status {
-        Status { total_bytes, total_keys: self.keys.len() as u64, ..self.status }
+    pub(crate) fn finish(mut self, total_bytes: u64) -> Status {
+        Status { total_bytes, total_keys: self.keys.count() as u64, ..self.status }
     }
 
     fn add(&mut self, bytes: &[u8]) {
