@@ -108,7 +108,7 @@ pub fn in_turns(
             }
         }
         usage::progress("");
-        let Some(first) = figures.iter().flatten().last() else { continue };
+        let Some(first) = figures.iter().flatten().next_back() else { continue };
         for (nth, &(what, _)) in first.iter().enumerate() {
             let of_side = |rounds: &Vec<Figures>| median(&Vec::from_iter(rounds.iter().map(|figures| figures[nth].1)));
             let medians = Vec::from_iter(figures.iter().map(of_side));

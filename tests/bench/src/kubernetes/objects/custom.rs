@@ -1,14 +1,14 @@
 //! Custom resources, in the shapes of the Prometheus operator's, and their definitions. An API server stores the
 //! resources as JSON with sorted keys, and the definitions as JSON, too.
 
-use super::draft::{CONSONANTS, Draft, Each, Template};
+use super::draft::{CONSONANTS, ObjectDraft, ObjectTemplate, Redraw};
 use super::encoding::{merged, owned};
 use serde_json::{Map, Value, json};
 
 const VERSION: &str = "monitoring.coreos.com/v1";
 
 /// Three in five are short `ServiceMonitor`s. The others are `PrometheusRule`s, of which a few are long.
-pub fn resource(draft: Draft) -> Template {
+pub fn resource(draft: ObjectDraft) -> ObjectTemplate {
     let (app, namespace) = (draft.name(), draft.namespace());
     let labels = json!({
         "app.kubernetes.io/component": draft.word(), "app.kubernetes.io/name": app,
@@ -24,12 +24,13 @@ pub fn resource(draft: Draft) -> Template {
     };
     let manager = json!({
         "apiVersion": VERSION, "fieldsType": "FieldsV1", "manager": "argocd-controller", "operation": "Apply",
-        "fieldsV1": owned(&json!({"metadata": {"labels": labels}, "spec": spec})), "time": draft.date(Each::Version),
+        "fieldsV1": owned(&json!({"metadata": {"labels": labels}, "spec": spec})),
+        "time": draft.date(Redraw::PerVersion),
     });
     let mut resource = json!({
         "apiVersion": VERSION, "kind": kind, "spec": spec,
         "metadata": {
-            "creationTimestamp": draft.date(Each::Object), "generation": draft.among(1..9), "labels": labels,
+            "creationTimestamp": draft.date(Redraw::PerObject), "generation": draft.among(1..9), "labels": labels,
             "managedFields": [manager], "name": app, "namespace": namespace, "uid": draft.uid(),
         },
     });
@@ -38,7 +39,7 @@ pub fn resource(draft: Draft) -> Template {
 }
 
 /// A schema with descriptions, of which many parts occur several times. Half are short, and half embed a pod's spec.
-pub fn definition(draft: Draft) -> Template {
+pub fn definition(draft: ObjectDraft) -> ObjectTemplate {
     let bytes = draft.among(draft.one_of(&[10_000..50_000, 250_000..500_000]));
     let (mut parts, mut drawn_bytes) = (Vec::<String>::new(), 0);
     while drawn_bytes < bytes {
@@ -48,12 +49,12 @@ pub fn definition(draft: Draft) -> Template {
         parts.push(part);
     }
     let name = format!("{}s.{}", draft.word(), draft.text("######.example.com", CONSONANTS));
-    let metadata = json!({"name": name, "uid": draft.uid(), "creationTimestamp": draft.date(Each::Version)});
+    let metadata = json!({"name": name, "uid": draft.uid(), "creationTimestamp": draft.date(Redraw::PerVersion)});
     let text = format!(r#"{{"kind":"CustomResourceDefinition","metadata":{metadata},"spec":[{}]}}"#, parts.join(","));
     draft.finish(name, text.into())
 }
 
-fn endpoint(draft: &Draft) -> Value {
+fn endpoint(draft: &ObjectDraft) -> Value {
     let relabeling = || {
         let names = draft.several(1..5, || metric(draft)).join("|");
         json!({"action": "drop", "regex": format!("({names})"), "sourceLabels": ["__name__"]})
@@ -69,7 +70,7 @@ fn endpoint(draft: &Draft) -> Value {
     optional.into_iter().filter(|_| draft.chance(50)).fold(plain, merged)
 }
 
-fn rule(draft: &Draft, app: &str) -> Value {
+fn rule(draft: &ObjectDraft, app: &str) -> Value {
     let rate = || format!("sum by (namespace, pod) (rate({}{{job=\"{app}\"}}[5m]))", metric(draft));
     let alert = draft.name();
     json!({
@@ -83,11 +84,11 @@ fn rule(draft: &Draft, app: &str) -> Value {
     })
 }
 
-fn metric(draft: &Draft) -> String {
+fn metric(draft: &ObjectDraft) -> String {
     format!("{}_{}_{}", draft.word(), draft.word(), draft.one_of(&["total", "seconds_count", "bytes"]))
 }
 
-fn schema(draft: &Draft) -> Value {
+fn schema(draft: &ObjectDraft) -> Value {
     let field = || {
         let kind = draft.one_of(&["string", "string", "integer", "boolean"]);
         (draft.name(), json!({"description": draft.prose(8..60), "type": kind}))

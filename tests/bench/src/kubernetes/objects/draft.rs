@@ -26,12 +26,12 @@ const WORDS: [&str; 31] = [
 ];
 /// The words of descriptions, with the letter frequencies of English.
 static VOCABULARY: LazyLock<Vec<String>> = LazyLock::new(|| {
-    let draft = Draft::new(0, 0);
+    let draft = ObjectDraft::new(0, 0);
     draft.several(900..901, || draft.text(&"#".repeat(draft.among(2..10)), b"eeeettaaooiinnsshrdlcumwfgyp"))
 });
 
 /// The random choices for one template.
-pub struct Draft {
+pub struct ObjectDraft {
     /// The same for all templates of a resource.
     pub seed: u64,
     /// The index of the template.
@@ -42,7 +42,7 @@ pub struct Draft {
 }
 
 /// What some objects have in common.
-pub struct Template {
+pub struct ObjectTemplate {
     /// The part of the key between the resource's prefix and the object's number.
     pub key: String,
     text: Vec<u8>,
@@ -51,9 +51,9 @@ pub struct Template {
 
 /// How often a text is drawn anew.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Each {
-    Object,
-    Version,
+pub enum Redraw {
+    PerObject,
+    PerVersion,
 }
 
 /// Bytes of a template that are drawn anew. Runs with the same `seed` get the same bytes.
@@ -63,13 +63,13 @@ struct Run {
     length: usize,
     alphabet: &'static [u8],
     seed: u64,
-    each: Each,
+    redraw: Redraw,
 }
 
-impl Draft {
-    pub fn new(seed: u64, number: usize) -> Draft {
+impl ObjectDraft {
+    pub fn new(seed: u64, number: usize) -> ObjectDraft {
         let random = Cell::new(step(&Cell::new(seed)).wrapping_add(number as u64));
-        Draft { seed, number, random, variables: RefCell::default() }
+        ObjectDraft { seed, number, random, variables: RefCell::default() }
     }
 
     pub fn among(&self, range: Range<usize>) -> usize {
@@ -113,12 +113,12 @@ impl Draft {
         pattern.chars().map(|mark| if mark == '#' { self.one_of(alphabet) as char } else { mark }).collect()
     }
 
-    /// Like [`Draft::text`], but drawn anew for each object or version, and from any alphabet.
-    pub fn variable(&self, pattern: &str, alphabet: &'static [u8], each: Each) -> String {
+    /// Like [`ObjectDraft::text`], but drawn anew for each object or version, and from any alphabet.
+    pub fn variable(&self, pattern: &str, alphabet: &'static [u8], redraw: Redraw) -> String {
         let (stand_in, mut runs, mut at) = (self.text(pattern, BASE64), Vec::new(), 0);
         for part in pattern.as_bytes().chunk_by(|a, b| a == b) {
             if part[0] == b'#' {
-                runs.push(Run { at, length: part.len(), alphabet, seed: step(&self.random), each });
+                runs.push(Run { at, length: part.len(), alphabet, seed: step(&self.random), redraw });
             }
             at += part.len();
         }
@@ -127,32 +127,32 @@ impl Draft {
     }
 
     pub fn uid(&self) -> String {
-        self.variable(UID, HEX, Each::Object)
+        self.variable(UID, HEX, Redraw::PerObject)
     }
 
     /// A `Time` in protobuf: seconds as a varint whose last bytes are those of this month, and no nanoseconds.
-    pub fn time(&self, each: Each) -> String {
-        self.variable("\x08###\x4a\x06\x10\0", &ANY_BYTE[128..], each)
+    pub fn time(&self, redraw: Redraw) -> String {
+        self.variable("\x08###\x4a\x06\x10\0", &ANY_BYTE[128..], redraw)
     }
 
     /// A `Time` in JSON.
-    pub fn date(&self, each: Each) -> String {
-        self.variable("2026-03-1#T1#:2#:3#Z", DIGITS, each)
+    pub fn date(&self, redraw: Redraw) -> String {
+        self.variable("2026-03-1#T1#:2#:3#Z", DIGITS, redraw)
     }
 
     /// `text` is the encoded object.
-    pub fn finish(self, key: String, text: Vec<u8>) -> Template {
+    pub fn finish(self, key: String, text: Vec<u8>) -> ObjectTemplate {
         let mut runs = Vec::new();
         for (stand_in, of_stand_in) in self.variables.into_inner() {
             let wanted = stand_in.as_bytes();
             let starts = (0..text.len()).filter(|at| text[*at] == wanted[0] && text[*at..].starts_with(wanted));
             runs.extend(starts.flat_map(|start| of_stand_in.iter().map(move |run| Run { at: start + run.at, ..*run })));
         }
-        Template { key, text, runs }
+        ObjectTemplate { key, text, runs }
     }
 }
 
-impl Template {
+impl ObjectTemplate {
     pub fn len(&self) -> usize {
         self.text.len()
     }
@@ -161,7 +161,8 @@ impl Template {
     pub fn instance(&self, object: u64, version: u64, tail: &str) -> Vec<u8> {
         let mut value = [&self.text, tail.as_bytes()].concat();
         for run in &self.runs {
-            let random = Cell::new(run.seed ^ object ^ if run.each == Each::Version { version << 28 } else { 0 });
+            let random =
+                Cell::new(run.seed ^ object ^ if run.redraw == Redraw::PerVersion { version << 28 } else { 0 });
             for eight in value[run.at..][..run.length].chunks_mut(8) {
                 for (byte, drawn) in eight.iter_mut().zip(step(&random).to_le_bytes()) {
                     *byte = run.alphabet[usize::from(drawn) * run.alphabet.len() / 256];
@@ -175,7 +176,7 @@ impl Template {
         let run = |run: &Run| {
             json!({
                 "At": run.at, "Length": run.length, "Alphabet": BASE64_STANDARD.encode(run.alphabet), "Seed": run.seed,
-                "OfVersion": run.each == Each::Version,
+                "OfVersion": run.redraw == Redraw::PerVersion,
             })
         };
         let runs = Vec::from_iter(self.runs.iter().map(run));

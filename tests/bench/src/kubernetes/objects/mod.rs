@@ -20,7 +20,7 @@ mod nodes;
 mod others;
 mod pods;
 
-use self::draft::{Draft, Template};
+use self::draft::{ObjectDraft, ObjectTemplate};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::sync::{Arc, LazyLock};
@@ -56,14 +56,14 @@ static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 pub struct ObjectShape {
     prefix: &'static str,
     templates: usize,
-    draw: fn(Draft) -> Template,
+    draw: fn(ObjectDraft) -> ObjectTemplate,
 }
 
 /// The objects of one resource, by their number. Clones are cheap.
 #[derive(Clone)]
 pub struct Objects {
     pub prefix: &'static str,
-    templates: Arc<[Template]>,
+    templates: Arc<[ObjectTemplate]>,
 }
 
 impl Objects {
@@ -80,15 +80,15 @@ impl Objects {
     }
 
     pub fn seeded(shape: ObjectShape, seed: u64) -> Objects {
-        Objects::new(shape.prefix, (0..shape.templates).map(|number| (shape.draw)(Draft::new(seed, number))))
+        Objects::new(shape.prefix, (0..shape.templates).map(|number| (shape.draw)(ObjectDraft::new(seed, number))))
     }
 
     /// Encrypted pods of one length, for loads that are defined by their bytes.
     pub fn encrypted(bytes: usize) -> Objects {
-        Objects::new(PODS.prefix, [others::ciphertext(Draft::new(1, 0), "pods/".to_owned(), bytes - STAMP_BYTES)])
+        Objects::new(PODS.prefix, [others::ciphertext(ObjectDraft::new(1, 0), "pods/".to_owned(), bytes - STAMP_BYTES)])
     }
 
-    fn new(prefix: &'static str, templates: impl IntoIterator<Item = Template>) -> Objects {
+    fn new(prefix: &'static str, templates: impl IntoIterator<Item = ObjectTemplate>) -> Objects {
         LazyLock::force(&EPOCH);
         Objects { prefix, templates: templates.into_iter().collect() }
     }
@@ -112,16 +112,16 @@ impl Objects {
     }
 
     pub fn mean_bytes(&self) -> usize {
-        self.templates.iter().map(Template::len).sum::<usize>() / self.templates.len() + STAMP_BYTES
+        self.templates.iter().map(ObjectTemplate::len).sum::<usize>() / self.templates.len() + STAMP_BYTES
     }
 
     /// `Objects` of the Go client, which makes its values from the same templates.
     pub fn for_go(&self, keys: usize, is_before_138: bool) -> Value {
-        let templates = Vec::from_iter(self.templates.iter().map(Template::for_go));
+        let templates = Vec::from_iter(self.templates.iter().map(ObjectTemplate::for_go));
         json!({"Prefix": self.prefix, "Keys": keys, "Templates": templates, "Before138": is_before_138})
     }
 
-    fn template(&self, number: usize) -> &Template {
+    fn template(&self, number: usize) -> &ObjectTemplate {
         &self.templates[number % self.templates.len()]
     }
 }

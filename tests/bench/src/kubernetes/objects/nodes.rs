@@ -1,6 +1,6 @@
 //! Nodes of a cloud provider, and their leases. Each node reports some of the cluster's images.
 
-use super::draft::{ANY_BYTE, DIGITS, Draft, Each, HEX, Template};
+use super::draft::{ANY_BYTE, DIGITS, HEX, ObjectDraft, ObjectTemplate, Redraw};
 use super::encoding::{manager, merged, stored};
 use super::pods::{image, with_digest};
 use serde_json::{Value, json};
@@ -15,8 +15,8 @@ const CONDITIONS: [[&str; 4]; 4] = [
     ["Ready", "True", "KubeletReady", "kubelet is posting ready status"],
 ];
 
-pub fn node(draft: Draft) -> Template {
-    let (name, instance) = (host_name(&draft), draft.variable("i-0################", HEX, Each::Object));
+pub fn node(draft: ObjectDraft) -> ObjectTemplate {
+    let (name, instance) = (host_name(&draft), draft.variable("i-0################", HEX, Redraw::PerObject));
     let zone = draft.text("eu-west-1#", b"abc");
     let kind = draft.one_of(&["m6i.2xlarge", "c6i.4xlarge", "r6i.xlarge"]);
     let metadata = json!({
@@ -32,9 +32,9 @@ pub fn node(draft: Draft) -> Template {
             "node.alpha.kubernetes.io/ttl": "0", "volumes.kubernetes.io/controller-managed-attach-detach": "true",
         },
     });
-    let range = draft.variable("10.1##.1##.0/24", DIGITS, Each::Object);
+    let range = draft.variable("10.1##.1##.0/24", DIGITS, Redraw::PerObject);
     let spec = json!({"podCIDR": range, "providerID": format!("aws:///{zone}/{instance}"), "podCIDRs": [range]});
-    let (created, heartbeat) = (draft.time(Each::Object), draft.time(Each::Version));
+    let (created, heartbeat) = (draft.time(Redraw::PerObject), draft.time(Redraw::PerVersion));
     let status = status(&draft, &name, &created, &heartbeat);
     let managers = [
         manager("kubelet", &created, &json!({"metadata": metadata, "spec": spec})),
@@ -46,25 +46,26 @@ pub fn node(draft: Draft) -> Template {
     draft.finish("ip-".to_owned(), stored("v1", "Node", &node))
 }
 
-pub fn lease(draft: Draft) -> Template {
+pub fn lease(draft: ObjectDraft) -> ObjectTemplate {
     let (name, renewed) =
-        (host_name(&draft), draft.variable("\x08###\x4a\x06\x10####\x01", &ANY_BYTE[128..], Each::Version));
+        (host_name(&draft), draft.variable("\x08###\x4a\x06\x10####\x01", &ANY_BYTE[128..], Redraw::PerVersion));
     let owners = json!({"ownerReferences": [{"uid": draft.uid(), "apiVersion": "v1", "kind": "Node", "name": name}]});
     let spec = json!({"holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": renewed});
-    let managers = [manager("kubelet", &draft.time(Each::Version), &json!({"metadata": owners, "spec": spec}))];
+    let managers = [manager("kubelet", &draft.time(Redraw::PerVersion), &json!({"metadata": owners, "spec": spec}))];
     let identity = json!({
-        "name": name, "namespace": "kube-node-lease", "uid": draft.uid(), "creationTimestamp": draft.time(Each::Object),
+        "name": name, "namespace": "kube-node-lease", "uid": draft.uid(),
+        "creationTimestamp": draft.time(Redraw::PerObject),
         "managedFields": managers,
     });
     let lease = json!({"metadata": merged(identity, owners), "spec": spec});
     draft.finish("kube-node-lease/ip-".to_owned(), stored("coordination.k8s.io/v1", "Lease", &lease))
 }
 
-pub fn host_name(draft: &Draft) -> String {
-    draft.variable("ip-10-100-1##-1##.eu-west-1.compute.internal", DIGITS, Each::Object)
+pub fn host_name(draft: &ObjectDraft) -> String {
+    draft.variable("ip-10-100-1##-1##.eu-west-1.compute.internal", DIGITS, Redraw::PerObject)
 }
 
-fn status(draft: &Draft, name: &str, created: &str, heartbeat: &str) -> Value {
+fn status(draft: &ObjectDraft, name: &str, created: &str, heartbeat: &str) -> Value {
     let amounts = json!({
         "cpu": "16", "ephemeral-storage": "104845292Ki", "hugepages-1Gi": "0", "hugepages-2Mi": "0",
         "memory": draft.text("323#####Ki", DIGITS), "pods": "110",
@@ -75,7 +76,7 @@ fn status(draft: &Draft, name: &str, created: &str, heartbeat: &str) -> Value {
             "reason": reason, "message": message,
         })
     });
-    let ip = draft.variable("10.100.1##.1##", DIGITS, Each::Object);
+    let ip = draft.variable("10.100.1##.1##", DIGITS, Redraw::PerObject);
     let addresses = [("InternalIP", ip.as_str()), ("InternalDNS", name), ("Hostname", name)];
     let handlers = ["", "runc"].map(|name| json!({"name": name, "features": {"userNamespaces": true}}));
     json!({
@@ -83,7 +84,7 @@ fn status(draft: &Draft, name: &str, created: &str, heartbeat: &str) -> Value {
         "addresses": addresses.map(|(kind, address)| json!({"type": kind, "address": address})),
         "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}},
         "nodeInfo": {
-            "machineID": draft.variable(&"#".repeat(32), HEX, Each::Object), "systemUUID": draft.uid(),
+            "machineID": draft.variable(&"#".repeat(32), HEX, Redraw::PerObject), "systemUUID": draft.uid(),
             "bootID": draft.uid(), "kernelVersion": "6.12.40-63.114.amzn2023.x86_64",
             "osImage": "Amazon Linux 2023.8.20250818", "containerRuntimeVersion": "containerd://2.1.4",
             "kubeletVersion": "v1.34.3", "operatingSystem": "linux", "architecture": "amd64",
@@ -93,10 +94,10 @@ fn status(draft: &Draft, name: &str, created: &str, heartbeat: &str) -> Value {
 }
 
 /// In the same order on all nodes, as the kubelet sorts them by size.
-fn images(draft: &Draft) -> Vec<Value> {
+fn images(draft: &ObjectDraft) -> Vec<Value> {
     let percent = draft.among(2..15);
     let entry = |number| {
-        let of_image = Draft::new(!draft.seed, number);
+        let of_image = ObjectDraft::new(!draft.seed, number);
         let name = image(&of_image);
         json!({"names": [with_digest(&of_image, &name), name], "sizeBytes": of_image.among(10_000_000..400_000_000)})
     };

@@ -1,13 +1,13 @@
 //! Running pods of deployments, with what admission and the kubelet add, and their events.
 
-use super::draft::{CONSONANTS, DIGITS, Draft, Each, HEX, Template, UID};
+use super::draft::{CONSONANTS, DIGITS, HEX, ObjectDraft, ObjectTemplate, Redraw, UID};
 use super::encoding::{manager, merged, stored};
 use super::nodes::host_name;
 use serde_json::{Value, json};
 
 const CONDITIONS: [&str; 5] = ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];
 
-pub fn pod(draft: Draft) -> Template {
+pub fn pod(draft: ObjectDraft) -> ObjectTemplate {
     let (app, namespace, hash) = (draft.name(), draft.namespace(), draft.text("##########", CONSONANTS));
     let owner = json!({
         "uid": draft.text(UID, HEX), "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": format!("{app}-{hash}"),
@@ -23,24 +23,27 @@ pub fn pod(draft: Draft) -> Template {
     });
     let spec = spec(&draft, &app, &namespace);
     let admitted = admitted(&draft, spec.clone());
-    let (created, started) = (draft.time(Each::Object), draft.time(Each::Version));
+    let (created, started) = (draft.time(Redraw::PerObject), draft.time(Redraw::PerVersion));
     let status = status(&draft, &admitted, &created, &started);
     let managers = [
         manager("kube-controller-manager", &created, &json!({"metadata": metadata, "spec": spec})),
         manager("kubelet", &started, &json!({"status": status})),
     ];
-    let name = format!("{app}-{hash}-{}", draft.variable("#####", CONSONANTS, Each::Object));
+    let name = format!("{app}-{hash}-{}", draft.variable("#####", CONSONANTS, Redraw::PerObject));
     let identity = json!({"name": name, "namespace": namespace, "uid": draft.uid(), "creationTimestamp": created});
     let metadata = merged(merged(identity, metadata), json!({"managedFields": managers}));
     let pod = json!({"metadata": metadata, "spec": admitted, "status": status});
     draft.finish(format!("{namespace}/{app}-{hash}-"), stored("v1", "Pod", &pod))
 }
 
-pub fn event(draft: Draft) -> Template {
-    let (app, namespace, time) = (draft.name(), draft.namespace(), draft.time(Each::Version));
-    let pod =
-        format!("{app}-{}-{}", draft.text("##########", CONSONANTS), draft.variable("#####", CONSONANTS, Each::Object));
-    let (host, took) = (host_name(&draft), draft.variable("#.###s", DIGITS, Each::Object));
+pub fn event(draft: ObjectDraft) -> ObjectTemplate {
+    let (app, namespace, time) = (draft.name(), draft.namespace(), draft.time(Redraw::PerVersion));
+    let pod = format!(
+        "{app}-{}-{}",
+        draft.text("##########", CONSONANTS),
+        draft.variable("#####", CONSONANTS, Redraw::PerObject)
+    );
+    let (host, took) = (host_name(&draft), draft.variable("#.###s", DIGITS, Redraw::PerObject));
     let message = format!(
         "Successfully pulled image \"{}\" in {took} ({took} including waiting). Image size: {} bytes.",
         image(&draft),
@@ -53,29 +56,31 @@ pub fn event(draft: Draft) -> Template {
     });
     let head = json!({
         "metadata": {
-            "name": format!("{pod}.{}", draft.variable("189#############", HEX, Each::Object)), "namespace": namespace,
+            "name": format!("{pod}.{}", draft.variable("189#############", HEX, Redraw::PerObject)),
+            "namespace": namespace,
             "uid": draft.uid(), "creationTimestamp": time, "managedFields": [manager("kubelet", &time, &fields)],
         },
         "involvedObject": {
             "kind": "Pod", "namespace": namespace, "name": pod, "uid": draft.uid(), "apiVersion": "v1",
-            "resourceVersion": draft.variable("41######", DIGITS, Each::Object), "fieldPath": "spec.containers{main}",
+            "resourceVersion": draft.variable("41######", DIGITS, Redraw::PerObject),
+            "fieldPath": "spec.containers{main}",
         },
     });
     draft.finish(format!("{namespace}/{app}."), stored("v1", "Event", &merged(head, fields)))
 }
 
-pub fn image(draft: &Draft) -> String {
+pub fn image(draft: &ObjectDraft) -> String {
     let version = [9, 40, 9].map(|limit| draft.among(0..limit).to_string()).join(".");
     format!("registry.example.com/{}/{}:v{version}", draft.word(), draft.name())
 }
 
 /// The name that a runtime reports for an image.
-pub fn with_digest(draft: &Draft, image: &str) -> String {
+pub fn with_digest(draft: &ObjectDraft, image: &str) -> String {
     format!("{}@sha256:{}", image.split(':').next().unwrap_or(image), draft.text(&"#".repeat(64), HEX))
 }
 
 /// What the deployment specifies. Most pods have one container and no volume, and a few have many.
-fn spec(draft: &Draft, app: &str, namespace: &str) -> Value {
+fn spec(draft: &ObjectDraft, app: &str, namespace: &str) -> Value {
     let count = draft.one_of(&[0, 0, 0, 0, 0, 0, 1, 1, 2, 3, 16]);
     let names = draft.several(count..count + 1, || draft.name());
     let volume = |name| json!({"name": name, "configMap": {"name": format!("{app}-{name}"), "defaultMode": 420}});
@@ -91,7 +96,7 @@ fn spec(draft: &Draft, app: &str, namespace: &str) -> Value {
     })
 }
 
-fn container(draft: &Draft, namespace: &str, max_variables: usize) -> Value {
+fn container(draft: &ObjectDraft, namespace: &str, max_variables: usize) -> Value {
     let port = draft.among(3_000..9_999);
     let variable = || {
         let name = format!("{}_{}_{}", draft.word(), draft.word(), draft.one_of(&["url", "timeout", "limit"]));
@@ -125,8 +130,8 @@ fn container(draft: &Draft, namespace: &str, max_variables: usize) -> Value {
 }
 
 /// Adds the fields of admission and of the scheduler, which have no manager.
-fn admitted(draft: &Draft, mut spec: Value) -> Value {
-    let name = format!("kube-api-access-{}", draft.variable("#####", CONSONANTS, Each::Object));
+fn admitted(draft: &ObjectDraft, mut spec: Value) -> Value {
+    let name = format!("kube-api-access-{}", draft.variable("#####", CONSONANTS, Redraw::PerObject));
     let append = |list: &mut Value, item: Value| match list.as_array_mut() {
         Some(items) => items.push(item),
         None => *list = json!([item]),
@@ -147,8 +152,9 @@ fn admitted(draft: &Draft, mut spec: Value) -> Value {
     merged(spec, json!({"nodeName": host, "tolerations": tolerations, "preemptionPolicy": "PreemptLowerPriority"}))
 }
 
-fn status(draft: &Draft, spec: &Value, created: &str, started: &str) -> Value {
-    let [host, ip] = ["10.100.1##.1##", "10.244.1##.1##"].map(|pattern| draft.variable(pattern, DIGITS, Each::Object));
+fn status(draft: &ObjectDraft, spec: &Value, created: &str, started: &str) -> Value {
+    let [host, ip] =
+        ["10.100.1##.1##", "10.244.1##.1##"].map(|pattern| draft.variable(pattern, DIGITS, Redraw::PerObject));
     let conditions = CONDITIONS.map(|kind| {
         json!({
             "type": kind, "status": "True", "lastProbeTime": "", "lastTransitionTime": started, "observedGeneration": 1,
@@ -159,7 +165,7 @@ fn status(draft: &Draft, spec: &Value, created: &str, started: &str) -> Value {
             "name": container["name"], "state": {"running": {"startedAt": started}}, "lastState": {}, "ready": true,
             "restartCount": 0, "image": container["image"],
             "imageID": with_digest(draft, container["image"].as_str().unwrap_or_default()),
-            "containerID": format!("containerd://{}", draft.variable(&"#".repeat(64), HEX, Each::Object)),
+            "containerID": format!("containerd://{}", draft.variable(&"#".repeat(64), HEX, Redraw::PerObject)),
             "started": true, "allocatedResources": container["resources"]["requests"],
             "resources": container["resources"], "volumeMounts": container["volumeMounts"],
             "user": {"linux": {"uid": 1000, "gid": 1000, "supplementalGroups": [1000]}},

@@ -24,7 +24,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 type Cost = Result<f64, String>;
 
-pub struct Member {
+pub struct FilledMember {
     side: Side,
     cluster: Cluster,
     endpoint: String,
@@ -33,12 +33,12 @@ pub struct Member {
     created: i64,
 }
 
-impl Member {
-    pub fn start(side: &Side, dir: &Path, objects: &Objects, count: usize) -> Result<Member, String> {
+impl FilledMember {
+    pub fn start(side: &Side, dir: &Path, objects: &Objects, count: usize) -> Result<FilledMember, String> {
         let cluster = Cluster::start(&side.program, &[0], dir, QUOTA)?;
         let (endpoint, resource) =
             (cluster.endpoints().remove(0), Resource::new(objects.clone(), count, Shapes::Before138));
-        Ok(Member { side: side.clone(), cluster, endpoint, resource, created: 0 })
+        Ok(FilledMember { side: side.clone(), cluster, endpoint, resource, created: 0 })
     }
 
     pub fn put_all(&mut self) -> Cost {

@@ -6,8 +6,8 @@
 mod member;
 mod table;
 
-use self::member::Member;
-use self::table::Line;
+use self::member::FilledMember;
+use self::table::ShapeLine;
 use super::objects::{self, ObjectShape, Objects};
 use crate::args::Args;
 use crate::compare::{Side, servers};
@@ -18,7 +18,7 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// Each has about 35 MB, except for the short routes, whose writes would take too long.
+/// Each has 30 to 45 MB, except for the short routes, whose writes would take too long.
 const WORKLOADS: [Workload; 7] = [
     Workload { name: "pods", shape: objects::PODS, count: 6_000, list_goal: 0.5 },
     Workload { name: "nodes", shape: objects::NODES, count: 4_000, list_goal: 0.5 },
@@ -31,21 +31,21 @@ const WORKLOADS: [Workload; 7] = [
 
 /// In the order in which they run.
 const ROWS: [Row; 15] = [
-    Row { name: "create", unit: "ms", goal: Goal::None, kind: Kind::Write, run: Member::put_all },
-    Row { name: "file", unit: "MB", goal: Goal::Share(1.0 / 3.0), kind: Kind::Read, run: Member::file_mb },
-    Row::cpu("get", Goal::None, Member::get),
-    Row::cpu("pages", Goal::OfLists, Member::list_in_pages),
-    Row::cpu("stream", Goal::OfLists, Member::list_as_stream),
-    Row::cpu("one-answer", Goal::Share(0.6), Member::list_at_once),
-    Row::cpu("hash", Goal::Share(0.5), Member::hash),
-    Row::cpu("save", Goal::Share(0.8), Member::save),
-    Row::cpu("restore", Goal::Share(1.3), Member::restore),
-    Row { name: "update", unit: "ms", goal: Goal::None, kind: Kind::Write, run: Member::update },
-    Row::cpu("resume", Goal::OfLists, Member::resume_watch),
-    Row { name: "memory", unit: "MiB", goal: Goal::None, kind: Kind::Read, run: Member::highest_mib },
-    Row::cpu("join", Goal::Share(0.8), Member::join),
-    Row::cpu("defrag", Goal::Share(0.8), Member::defragment),
-    Row::cpu("defrag-offline", Goal::Share(0.8), Member::defragment_offline),
+    Row { name: "create", unit: "ms", goal: Goal::None, kind: Kind::Write, run: FilledMember::put_all },
+    Row { name: "file", unit: "MB", goal: Goal::Share(1.0 / 3.0), kind: Kind::Read, run: FilledMember::file_mb },
+    Row::cpu("get", Goal::None, FilledMember::get),
+    Row::cpu("pages", Goal::OfLists, FilledMember::list_in_pages),
+    Row::cpu("stream", Goal::OfLists, FilledMember::list_as_stream),
+    Row::cpu("one-answer", Goal::Share(0.6), FilledMember::list_at_once),
+    Row::cpu("hash", Goal::Share(0.5), FilledMember::hash),
+    Row::cpu("save", Goal::Share(0.8), FilledMember::save),
+    Row::cpu("restore", Goal::Share(1.3), FilledMember::restore),
+    Row { name: "update", unit: "ms", goal: Goal::None, kind: Kind::Write, run: FilledMember::update },
+    Row::cpu("resume", Goal::OfLists, FilledMember::resume_watch),
+    Row { name: "memory", unit: "MiB", goal: Goal::None, kind: Kind::Read, run: FilledMember::highest_mib },
+    Row::cpu("join", Goal::Share(0.8), FilledMember::join),
+    Row::cpu("defrag", Goal::Share(0.8), FilledMember::defragment),
+    Row::cpu("defrag-offline", Goal::Share(0.8), FilledMember::defragment_offline),
 ];
 /// Ten times the objects may cost so many times as much.
 const MAX_GROWTH: f64 = 12.0;
@@ -62,7 +62,7 @@ struct Row {
     unit: &'static str,
     goal: Goal,
     kind: Kind,
-    run: fn(&mut Member) -> Result<f64, String>,
+    run: fn(&mut FilledMember) -> Result<f64, String>,
 }
 
 /// The highest acceptable ratio to etcd.
@@ -125,7 +125,7 @@ pub fn main(mut args: Args) -> Result<bool, String> {
 }
 
 impl Row {
-    const fn cpu(name: &'static str, goal: Goal, run: fn(&mut Member) -> Result<f64, String>) -> Row {
+    const fn cpu(name: &'static str, goal: Goal, run: fn(&mut FilledMember) -> Result<f64, String>) -> Row {
         Row { name, unit: "ms", goal, kind: Kind::Read, run }
     }
 }
@@ -143,11 +143,11 @@ fn chosen(all: &[&'static str], only: &[String]) -> Vec<&'static str> {
 }
 
 /// Prints each line when it is known.
-fn measure(plan: &Plan, workload: &Workload) -> Result<Vec<Line>, String> {
+fn measure(plan: &Plan, workload: &Workload) -> Result<Vec<ShapeLine>, String> {
     let (objects, mut members, mut lines) = (Objects::seeded(workload.shape, plan.seed), Vec::new(), Vec::new());
     for (nth, side) in plan.sides.iter().enumerate() {
         let count = workload.count_at(plan.percent) * if plan.is_tenfold && nth == 1 { 10 } else { 1 };
-        members.push(Member::start(side, &plan.dir.join(nth.to_string()), &objects, count)?);
+        members.push(FilledMember::start(side, &plan.dir.join(nth.to_string()), &objects, count)?);
     }
     let is_chosen = |row: &Row| plan.rows.contains(&row.name);
     let needed = ROWS.iter().rposition(is_chosen).map_or(0, |last| last + 1);
@@ -169,7 +169,7 @@ fn measure(plan: &Plan, workload: &Workload) -> Result<Vec<Line>, String> {
         };
         if is_chosen(row) {
             let figures = figures.iter().map(|rounds| median(rounds)).collect();
-            let line = Line { shape: workload.name, row: row.name, unit: row.unit, figures, goal };
+            let line = ShapeLine { shape: workload.name, row: row.name, unit: row.unit, figures, goal };
             line.print();
             lines.push(line);
         }

@@ -4,7 +4,7 @@ use super::Plan;
 use crate::report::{cells_of, columns_of, decimal, print_head};
 
 /// One row of one shape.
-pub struct Line {
+pub struct ShapeLine {
     pub shape: &'static str,
     pub row: &'static str,
     pub unit: &'static str,
@@ -14,9 +14,9 @@ pub struct Line {
     pub goal: f64,
 }
 
-impl Line {
+impl ShapeLine {
     pub fn print(&self) {
-        let Line { shape, row, unit, .. } = self;
+        let ShapeLine { shape, row, unit, .. } = self;
         println!("| {shape} | {row}, {unit} | {} | {} |", cells_of(&self.figures), decimal(self.goal));
     }
 
@@ -38,7 +38,7 @@ pub fn print_heading(plan: &Plan) {
 }
 
 /// `shapes` has the lines of each shape.
-pub fn print_summary(plan: &Plan, shapes: &[Vec<Line>]) {
+pub fn print_summary(plan: &Plan, shapes: &[Vec<ShapeLine>]) {
     let missed = shapes.iter().flatten().filter(|line| line.is_missed()).count();
     println!("\nRatios to {}. {missed} are above their goal, and bold.\n", plan.sides[0].name);
     print_head(&format!("row | {}", Vec::from_iter(shapes.iter().map(|lines| lines[0].shape)).join(" | ")));
