@@ -140,7 +140,16 @@ impl Model {
     pub fn hash_kv(&self, at: i64) -> u32 {
         let newest: Vec<Revision> = self.live(at).into_values().map(|(r, _)| r).collect();
         let survivors: Vec<Revision> = self.live(self.compact_rev).into_values().map(|(r, _)| r).collect();
-        let kept = if newest.is_empty() { survivors } else { newest };
+        self.hash_with(at, &if newest.is_empty() { survivors } else { newest })
+    }
+
+    #[allow(dead_code, reason = "not each suite with this model compares it")]
+    pub fn running_hash(&self, at: i64) -> u32 {
+        self.hash_with(at, &Vec::from_iter(self.live(self.compact_rev).into_values().map(|(r, _)| r)))
+    }
+
+    /// `kept` are the rows up to the compaction that count.
+    fn hash_with(&self, at: i64, kept: &[Revision]) -> u32 {
         let mut bytes = b"key".to_vec();
         for (revision, kv) in self.rows.iter().filter(|(r, _)| r.main <= at) {
             if revision.main > self.compact_rev || kept.contains(revision) {

@@ -5,8 +5,7 @@
 //! Also checks a hash that is computed while a snapshot replaces the store: it must cover only the store for which
 //! it was requested. etcd before 3.7.3 hashed a part of the old store and a part of the new one.
 //!
-//! During the run, no member's comparison of its data finds a difference, and each hash from kept digests equals that
-//! of the rows.
+//! During the run, no member's comparison of its data finds a difference, or suspects one.
 //!
 //! Only members with the same applied index are compared; `super::liveness` checks that all members have the same
 //! applied index. `super::applied_hash` compares hashes during the run.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::compactor::Compactor;
 use lockstep_core::member::jobs::corruption::{self, Answers, Hashed};
-use lockstep_core::member::jobs::data_check::{self, DataCheckJob, Finding};
+use lockstep_core::member::jobs::data_check::{self, DataAnswer, DataCheckJob, DataQuestion, Finding};
 use lockstep_core::member::jobs::defrag::{DefragJob, File, Turn};
 use lockstep_core::member::jobs::routine::{
     Action, CompactionCheckJob, CompactorJob, Note, Outcome, PeriodicCheckJob, QuotaJob, Routine,
@@ -41,6 +41,8 @@ struct Job {
     request: Option<u64>,
     /// So many peers have not answered yet.
     open: usize,
+    /// What the data check has asked. The answers are collected like those of the other checks.
+    questions: Option<Vec<DataQuestion>>,
     /// What it is told when its action ends.
     outcome: Outcome,
 }
@@ -49,7 +51,7 @@ struct Job {
 pub(super) enum Step {
     Ends(u64),
     HashAsked { action: u64, revision: i64 },
-    VoterAsked { action: u64, revision: i64, must_read: bool },
+    VoterAsked { action: u64, has_read: bool },
     HashAnswered { action: u64, answer: (u64, Option<Hashed>) },
 }
 
@@ -70,7 +72,7 @@ impl Jobs {
         if knobs.corrupt_check_ms > 0 {
             routines.push(Box::new(PeriodicCheckJob::new(id, knobs.corrupt_check_ms)));
             routines.push(Box::new(CompactionCheckJob::new(id, knobs.corrupt_check_ms, member.compaction_hashes())));
-            routines.push(Box::new(DataCheckJob::new(id, knobs.corrupt_check_ms, 0)));
+            routines.push(Box::new(DataCheckJob::new(id, knobs.corrupt_check_ms, 0, member.compaction_hashes())));
         }
         if knobs.auto_defrag {
             routines.push(Box::new(DefragJob::new(id, false)));
@@ -85,24 +87,23 @@ impl Jobs {
         match step {
             Step::Ends(action) => self.end(site, id, action),
             Step::HashAsked { action, revision } => {
-                let hashes = site.machines[&id].member.compaction_hashes();
-                let hash = sound_view(site, id)
-                    .and_then(|view| Some(Hashed { kv: hashes.hash_kv(&view, revision).ok()?, revision: view.rev() }));
+                let kept = site.machines[&id].member.compaction_hashes().at(revision);
+                let hash = sound_view(site, id).and_then(|view| {
+                    let kv = kept.or_else(|| corruption::hash_for_check(&view, revision).ok())?;
+                    Some(Hashed { kv, revision: view.rev() })
+                });
                 self.send_hash(site, id, action, hash);
             }
-            Step::VoterAsked { action, must_read: true, .. } => {
-                let expires = site.expires_at(id);
-                self.reading.extend(site.machine(id).member.read(expires).map(|read| ((id, read), action)));
-                site.wake(id);
-            }
-            Step::VoterAsked { action, revision, .. } => {
-                // This check runs by default, so a member with a faulty disk answers, too.
-                let hash = site.machines[&id].member.view().and_then(|view| data_check::hash(&view, revision));
-                let whole = sound_view(site, id).and_then(|view| corruption::hash_for_check(&view, revision).ok());
-                if let Some((Hashed { kv, .. }, whole)) = hash.zip(whole).filter(|(hash, whole)| hash.kv != *whole) {
-                    let story = format!("member {id} has {kv:?} by its changes, but {whole:?} by its rows");
-                    site.note(Err(Failure { checker: "hash-kv", place: "kept digests are wrong", story }));
+            Step::VoterAsked { action, has_read } => {
+                let Some(question) = self.waiting.get(&action).and_then(|job| job.question_for(id)) else { return };
+                if question.revision == 0 && !has_read {
+                    let expires = site.expires_at(id);
+                    self.reading.extend(site.machine(id).member.read(expires).map(|read| ((id, read), action)));
+                    return site.wake(id);
                 }
+                // This check runs by default, so a member with a faulty disk answers, too.
+                let view = site.machines[&id].member.view();
+                let hash = view.and_then(|view| data_check::hash(&view, question.revision, question.kind));
                 self.send_hash(site, id, action, hash);
             }
             Step::HashAnswered { action, answer } => {
@@ -129,7 +130,7 @@ impl Jobs {
     /// A member has answered a proposal or a read, which may be that of a job.
     pub(super) fn job_answered(&mut self, site: &mut Site, id: u64, request: u64, result: Result<(), EtcdError>) {
         if let Some(action) = self.reading.remove(&(id, request)).filter(|_| result.is_ok()) {
-            schedule(site, id, 1, Step::VoterAsked { action, revision: 0, must_read: false });
+            schedule(site, id, 1, Step::VoterAsked { action, has_read: true });
         }
         for (action, job) in self.waiting.iter_mut().filter(|(_, job)| (job.member, job.request) == (id, Some(request)))
         {
@@ -141,7 +142,14 @@ impl Jobs {
     }
 
     fn end(&mut self, site: &mut Site, id: u64, action: u64) {
-        let Some(Job { mut routine, mut outcome, .. }) = self.waiting.remove(&action) else { return };
+        let Some(mut job) = self.waiting.remove(&action) else { return };
+        if let (Some(_), Outcome::Peers(answers)) = (&job.questions, &job.outcome) {
+            let answer = |&(voter, hashed): &(u64, Option<Hashed>)| {
+                Some(DataAnswer { question: job.question_for(voter)?, hashed: hashed? })
+            };
+            job.outcome = Outcome::Voters(answers.iter().filter_map(answer).collect());
+        }
+        let Job { mut routine, mut outcome, .. } = job;
         // The cluster becomes quiet before the end of the run.
         if matches!(outcome, Outcome::Due | Outcome::Led(_)) && site.clients_rest() {
             return;
@@ -201,7 +209,7 @@ impl Jobs {
         self.actions += 1;
         let (expires, mut wait_ms) = (site.expires_at(id), site.knobs.request_timeout_ms);
         let outcome = Outcome::Answered(Err(EtcdError::Timeout));
-        let mut job = Job { member: id, routine, request: None, open: 0, outcome };
+        let mut job = Job { member: id, routine, request: None, open: 0, questions: None, outcome };
         match action {
             Action::Rest => (wait_ms, job.outcome) = (job.routine.interval_ms(), Outcome::Due),
             Action::Propose(request) => job.request = site.machine(id).member.propose_as_member(*request, expires),
@@ -232,10 +240,10 @@ impl Jobs {
                 let question = || Step::HashAsked { action: self.actions, revision };
                 wait_ms = pause_ms + if job.ask(site, peers, pause_ms, question) { wait_ms } else { 0 };
             }
-            Action::AskVoters { revision, limit_ms } => {
-                let known = site.machines[&id].member.membership().expect("it runs");
-                let peers = Vec::from_iter(site.members().into_iter().filter(|it| !replica::lacks_vote(known, *it)));
-                let question = || Step::VoterAsked { action: self.actions, revision, must_read: revision == 0 };
+            Action::AskVoters { questions, limit_ms } => {
+                job.questions = Some(questions);
+                let peers = Vec::from_iter(site.members().into_iter().filter(|it| job.question_for(*it).is_some()));
+                let question = || Step::VoterAsked { action: self.actions, has_read: false };
                 wait_ms = if job.ask(site, peers, 0, question) { limit_ms } else { 0 };
             }
         }
@@ -248,6 +256,10 @@ impl Jobs {
 }
 
 impl Job {
+    fn question_for(&self, voter: u64) -> Option<DataQuestion> {
+        self.questions.iter().flatten().find(|question| question.voter == voter).copied()
+    }
+
     /// Sends a question to these members, except its own. Returns whether it has reached any.
     fn ask(&mut self, site: &mut Site, peers: Vec<u64>, pause_ms: u64, question: impl Fn() -> Step) -> bool {
         let answers: Answers = peers.into_iter().filter(|peer| *peer != self.member).map(|it| (it, None)).collect();

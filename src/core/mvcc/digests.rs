@@ -6,7 +6,8 @@
 //! A kept CRC would hide a later fault of the key index. So each hash also reads some further runs again, in turn: all
 //! of a small store, and those of ten million keys within 300 compactions. The first hash of a process reads all rows.
 //!
-//! The rows above the compaction never change. The comparison keeps runs of them, too, and so reads each only once.
+//! The comparison uses the [running hash](View::running_hash). Unlike `HashKV`, it only grows at its end until the next
+//! compaction, so it continues from a checkpoint.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,8 +15,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::crc::concatenated;
-use super::hash::{HashKv, ROWS_NAME, Survivors, append_stored};
-use super::index::{KeyRange, Pruned};
+use super::hash::{ROWS_NAME, Survivors, append_stored};
+use super::index::Pruned;
 use super::read::{Error, Revision};
 use super::revisions::{Ascending, Revisions};
 use super::row::Rows;
@@ -34,12 +35,12 @@ const MOST_READ_PART: usize = 3;
 #[derive(Debug, Default)]
 pub(super) struct Digests {
     values: Values,
-    /// The runs of all rows above a compaction, as far as they were hashed. A hash holds this lock while it reads.
-    history: Arc<Mutex<Runs>>,
+    /// In ascending order, from a compaction on. A running hash holds this lock while it reads.
+    checkpoints: Arc<Mutex<Vec<Checkpoint>>>,
 }
 
 /// The runs of the rows that are the values of keys at revision `at`.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 struct Values {
     at: i64,
     runs: Runs,
@@ -55,6 +56,13 @@ struct Run {
     first: Revision,
     rows: u32,
     bytes: u32,
+    crc: u32,
+}
+
+/// The running hash at a revision.
+#[derive(Clone, Copy, Debug)]
+struct Checkpoint {
+    revision: i64,
     crc: u32,
 }
 
@@ -92,93 +100,52 @@ impl View {
         Ok(Some(crc))
     }
 
-    /// The result of [`View::hash_kv`], without reading the rows that an earlier hash of this process has read.
-    pub fn hash_by_changes(&self, rev: i64) -> Result<HashKv, Error> {
-        let (at, compact_revision) = (if rev == 0 { self.stamp().rev } else { rev }, self.stamp().compact_rev);
-        let compacted = compact_revision.max(0);
-        // etcd has other rules if no key exists.
-        let has_keys = || self.index().first(KeyRange::From(b""), at, 1, |_, _| ()).is_ok_and(|it| !it.0.is_empty());
-        if !(compacted.max(1)..=self.stamp().rev).contains(&at) || compacted > 0 && !has_keys() {
-            return self.hash_by_stubs(rev);
+    /// The hash of the values at the compaction revision, and of all later rows up to revision `at`. It reads only
+    /// the rows that no earlier call has read since that compaction, and at most one run more.
+    pub fn running_hash(&self, at: i64) -> Result<u32, Error> {
+        let compacted = self.stamp().compact_rev.max(0);
+        if at < compacted {
+            return Err(Error::Compacted);
         }
-        let history = self.index().digests.lock().history.clone();
-        let mut history = history.lock();
-        let Some(mut hash) = self.hash_of_values(at, compacted) else { return self.hash_by_stubs(rev) };
-        self.append_history(&mut hash, &mut history, at, compacted)?;
-        Ok(HashKv { hash, compact_revision, hash_revision: at })
-    }
-
-    /// The hash of the values at revision `at` that are not above `compacted`. `None` if a pass over all rows is
-    /// faster, or needed.
-    fn hash_of_values(&self, at: i64, compacted: i64) -> Option<u32> {
-        let mut crc = crc32c::crc32c(ROWS_NAME);
-        if compacted == 0 {
-            return Some(crc);
+        if at > self.stamp().rev {
+            return Err(Error::FutureRev);
         }
-        let (runs, end) = (self.values_at(compacted)?.runs, Revision { main: compacted + 1, sub: 0 });
-        let mut superseded = self.changes(compacted, at, compacted).ok()?.superseded;
-        let rows_of = |nth: usize| runs[nth].first..runs.get(nth + 1).map_or(end, |next| next.first);
-        let has_changed = |rows: Range<Revision>| superseded.seek(rows.start).is_some_and(|gone| gone < rows.end);
-        let is_read = Vec::from_iter((0..runs.len()).map(rows_of).map(has_changed));
-        if is_read.iter().filter(|is_read| **is_read).count() * MOST_READ_PART > runs.len() {
-            return None;
+        let checkpoints = self.index().digests.lock().checkpoints.clone();
+        let mut checkpoints = checkpoints.lock();
+        if checkpoints.first().is_none_or(|first| first.revision != compacted) {
+            *checkpoints = vec![Checkpoint { revision: compacted, crc: self.hash_of_values(compacted)? }];
         }
-        for (nth, run) in runs.iter().enumerate() {
-            match is_read[nth] {
-                true => self.each_live_row(rows_of(nth), at, |it, row| _ = append_stored(&mut crc, it, row)).ok()?,
-                false => crc = Run::after(crc, run),
+        let mut reached = checkpoints[checkpoints.partition_point(|it| it.revision <= at) - 1];
+        let mut keep = |new: Checkpoint| {
+            if checkpoints.last().is_some_and(|last| last.revision < new.revision) {
+                checkpoints.push(new);
             }
-        }
-        Some(crc)
-    }
-
-    /// Those that the compaction has left, unless it was before this process started.
-    fn values_at(&self, compacted: i64) -> Option<Values> {
-        let kept = self.index().digests.lock().values.clone();
-        if kept.at == compacted {
-            return Some(kept);
-        }
-        let (mut values, live) =
-            (Values { at: compacted, ..Values::default() }, self.changes(0, compacted, compacted).ok()?.live);
-        let take = |revision, stored: Stored<'_>| {
-            add(&mut values.runs, revision, stored);
-            Ok(())
         };
-        self.each_kept_row(compacted, &Survivors::new(compacted, live), take).ok()?;
-        let mut digests = self.index().digests.lock();
-        if digests.values.at < compacted {
-            digests.values.clone_from(&values);
-        }
-        Some(values)
+        let from = Revision { main: reached.revision + 1, sub: 0 };
+        let mut rows = 0;
+        self.each_kept_row_from(from, at, &Survivors::new(-1, Ascending::default()), |revision, stored, _| {
+            // Members ask for slightly different revisions, so a checkpoint at the end alone would seldom fit.
+            if rows >= RUN_ROWS.get() && revision.main > reached.revision {
+                keep(reached);
+                rows = 0;
+            }
+            append_stored(&mut reached.crc, revision, stored);
+            reached.revision = revision.main;
+            rows += 1;
+            Ok(())
+        })?;
+        keep(reached);
+        Ok(reached.crc)
     }
 
-    /// Adds the rows above `compacted`, up to revision `at`, to a hash, and those that `runs` lack to them.
-    fn append_history(&self, crc: &mut u32, runs: &mut Runs, at: i64, compacted: i64) -> Result<(), Error> {
-        runs.drain(..runs.partition_point(|run| run.first.main <= compacted));
-        let (mut from, all) = (Revision { main: compacted + 1, sub: 0 }, Survivors::new(-1, Ascending::default()));
-        // A run counts if the next one shows that it is complete, and ends at `at` or before.
-        let whole = runs.partition_point(|run| run.first.main <= at).saturating_sub(1);
-        if whole > 0 {
-            let first = runs[0].first;
-            self.each_kept_row_from(from, first.main, &all, |revision, stored, _| {
-                if revision < first {
-                    append_stored(crc, revision, stored);
-                }
-                Ok(())
-            })?;
-            (*crc, from) = (runs[..whole].iter().fold(*crc, Run::after), runs[whole].first);
+    /// The hash of the values at this view's compaction revision.
+    fn hash_of_values(&self, compacted: i64) -> Result<u32, Error> {
+        // An outdated view would read all rows, and discard the digests of the newer compaction.
+        if self.index().digests.lock().values.at > compacted {
+            return Err(Error::Overtaken);
         }
-        let extends = whole + 1 >= runs.len();
-        if extends {
-            runs.truncate(whole);
-        }
-        self.each_kept_row_from(from, at, &all, |revision, stored, _| {
-            append_stored(crc, revision, stored);
-            if extends {
-                add(runs, revision, stored);
-            }
-            Ok(())
-        })
+        let hash = if compacted > 0 { self.hash_by_digests(compacted, compacted)? } else { None };
+        Ok(hash.unwrap_or(crc32c::crc32c(ROWS_NAME)))
     }
 
     /// Takes the rows that are gone at revision `at` out of the runs. Also returns the newer values. `None` if a pass

@@ -25,6 +25,8 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(3);
 const LINK_PATIENCE: Duration = Duration::from_secs(8);
 /// A verification reads all files, so it may take so many times `--command-timeout`.
 const VERIFY_PATIENCE: u32 = 12;
+/// The header by which a Lockstep server tells its version in the response to `Status`.
+const VERSION_HEADER: &str = "lockstep-version";
 
 /// Whether other members are connected to a member.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -135,8 +137,17 @@ pub(crate) async fn replicas(settings: &Settings, url: &str, cluster_id: u64) ->
 }
 
 pub(crate) async fn status(settings: &Settings, url: &str) -> Result<StatusResponse, String> {
-    let client = dial(settings, url).await?;
-    let send = async |channel, request| maintenance(channel).status(request).await;
+    Ok(status_and_version(&dial(settings, url).await?).await?.0)
+}
+
+/// Also returns the version of Lockstep, which an etcd lacks.
+pub(crate) async fn status_and_version(client: &Client) -> Result<(StatusResponse, Option<String>), String> {
+    let send = async |channel, request| {
+        let response = maintenance(channel).status(request).await?;
+        let version = response.metadata().get(VERSION_HEADER).and_then(|version| version.to_str().ok());
+        let version = version.map(str::to_owned);
+        Ok(response.map(|status| (status, version)))
+    };
     client.call(client.deadline(), Retry::Yes, StatusRequest {}, send).await
 }
 

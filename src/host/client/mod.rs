@@ -8,6 +8,7 @@
 //! failure        the error of such a call
 //! credentials    user, password and token
 //! discovery      the endpoints of a cluster in DNS
+//! hashes         asks members for their hashes, one etcd at a time
 //! http           requests of the v2 API
 //! watch          watches that outlast their connection
 //! lease          keeps leases alive
@@ -25,6 +26,7 @@ pub mod credentials;
 pub mod discovery;
 pub(crate) mod failure;
 mod first_frame;
+pub mod hashes;
 pub mod http;
 pub mod lease;
 mod retry;

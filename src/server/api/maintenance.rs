@@ -20,7 +20,7 @@ use super::snapshot::{SnapshotStream, Snapshots};
 use super::{damage, status, store_status};
 use crate::cluster::reconfigure::Reconfigure;
 use crate::node::{Clearance, Node};
-use crate::pool::blocking::run_blocking;
+use crate::pool::blocking::run_hash;
 
 pub(super) struct Maintenance {
     node: Arc<Node>,
@@ -107,7 +107,7 @@ impl maintenance_server::Maintenance for Maintenance {
     async fn hash(&self, request: Request<pb::HashRequest>) -> Answer<pb::HashResponse> {
         let clearance = self.node.admit_root(&request).await?;
         let started = Instant::now();
-        let (revision, hash) = self.read_blocking(clearance, |view| Ok((view.rev(), view.hash()?))).await?;
+        let (revision, hash) = self.hash_newest(clearance, |view| Ok((view.rev(), view.hash()?))).await?;
         self.node.telemetry.metrics.hash_seconds.observe(started.elapsed().as_secs_f64());
         Ok(Response::new(pb::HashResponse { header: self.node.header(revision), hash }))
     }
@@ -116,9 +116,10 @@ impl maintenance_server::Maintenance for Maintenance {
         let clearance = self.node.admit_root(&request).await?;
         let at = request.into_inner().revision;
         let started = Instant::now();
-        let hashes = self.node.views.compaction_hashes().clone();
-        let hash = move |view: &View| hashes.at(at).map_or_else(|| view.hash_kv(at), Ok);
-        let (revision, hash) = self.read_blocking(clearance, move |view| Ok((view.rev(), hash(view)?))).await?;
+        let (revision, hash) = match self.node.views.compaction_hashes().at(at) {
+            Some(kept) => (self.node.newest(clearance).rev(), kept),
+            None => self.hash_newest(clearance, move |view| Ok((view.rev(), view.hash_kv(at)?))).await?,
+        };
         self.node.telemetry.metrics.hash_kv_seconds.observe(started.elapsed().as_secs_f64());
         Ok(Response::new(pb::HashKvResponse {
             header: self.node.header(revision),
@@ -157,16 +158,15 @@ impl Maintenance {
         Maintenance { node, reconfigure, snapshots: Snapshots::default() }
     }
 
-    /// Reads from the newest view on the blocking pool, because computing a hash takes long. After damage, it reads
-    /// again when a peer has sent the rows.
-    async fn read_blocking<T: Send + 'static>(
+    /// Hashes the newest view on the blocking pool. After damage, it reads again when a peer has sent the rows.
+    async fn hash_newest<T: Send + 'static>(
         &self,
         clearance: Clearance,
         read: impl Fn(&View) -> Result<T, StoreError> + Clone + Send + 'static,
     ) -> Result<T, Status> {
         loop {
             let (node, read, progress) = (self.node.clone(), read.clone(), self.node.mending.progress());
-            let reading = run_blocking(move || read_newest(|| node.newest(clearance), |view| read(view)));
+            let reading = run_hash(move || read_newest(|| node.newest(clearance), |view| read(view)));
             let read = reading.await.map_err(|e| Status::internal(format!("the read did not complete: {e}")))?;
             let deadline = tokio::time::Instant::now() + self.node.request_timeout;
             if !matches!(read, Err(StoreError::Storage(_))) || !self.node.mending.wait(progress, deadline).await {

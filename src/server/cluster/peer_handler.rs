@@ -9,6 +9,7 @@ use lockstep_core::ETCD_VERSION;
 use lockstep_core::member::driver::unless_diverged;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::corruption::Landmark;
+use lockstep_core::member::jobs::data_check::HashKind;
 use lockstep_core::member::lease::serve::Unable;
 use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::{Member, Membership, replica};
@@ -302,8 +303,8 @@ impl peer::Handler for PeerHandler {
         })
     }
 
-    fn hash_by_changes(&self, revision: i64) -> peer::HashFuture<'_> {
-        Box::pin(async move { data_check::answer(self.node.get().ok_or(NOT_STARTED)?, revision).await })
+    fn hash_for_data_check(&self, revision: i64, kind: HashKind) -> peer::HashFuture<'_> {
+        Box::pin(async move { data_check::answer(self.node.get().ok_or(NOT_STARTED)?, revision, kind).await })
     }
 
     fn contradicts(&self, landmarks: Vec<Landmark>) -> BoxFuture<'_, bool> {

@@ -23,7 +23,7 @@ use super::routine::{self, PeerAnswer, ask_peers, hashed, whole_ms};
 use crate::node::threads::Fatal;
 use crate::node::{Clearance, Node};
 use crate::peer::{HashError, PeerHash, Peers};
-use crate::pool::blocking::run_blocking;
+use crate::pool::blocking::run_hash;
 
 pub(crate) const REPLICA_DIFFERS: &str = "the data of this replica differs from that of the voters. Either its store \
     is corrupt, or they have lost acknowledged writes, as after a start from an old copy. Keep this directory, which \
@@ -35,8 +35,10 @@ const COMPARED_NOTHING: &str = "corruption check has compared nothing: no peer h
 /// etcd, this is the hash from before the compaction if `revision` was compacted recently. Also returns the newest
 /// revision of the store.
 pub(crate) async fn hash_kv(node: &Arc<Node>, revision: i64) -> Result<(HashKv, i64), StoreError> {
-    let kept = node.views.compaction_hashes().clone();
-    hash_by(node, move |view| kept.hash_kv(view, revision)).await
+    match node.views.compaction_hashes().at(revision) {
+        Some(kept) => Ok((kept, node.newest(Clearance::MEMBER).rev())),
+        None => hash_by(node, move |view| hash_for_check(view, revision)).await,
+    }
 }
 
 async fn hash_by(
@@ -44,7 +46,7 @@ async fn hash_by(
     hash: impl Fn(&View) -> Result<HashKv, StoreError> + Send + 'static,
 ) -> Result<(HashKv, i64), StoreError> {
     let node = node.clone();
-    run_blocking(move || {
+    run_hash(move || {
         let hash = |view: &Arc<View>| Ok((hash(view)?, view.rev()));
         read_newest(|| node.newest(Clearance::MEMBER), hash)
     })
@@ -66,7 +68,7 @@ pub(crate) async fn check_initially(
     info!("local-member-id" = %local, timeout = ?limit, "starting initial corruption check");
     let revision = view.rev();
     let own_hash = move || hash_for_check(&view, 0).map(|hash| (hash, corruption::is_comparable(&view, hash)));
-    let ours = run_blocking(own_hash).await.map_err(|e| e.to_string())?;
+    let ours = run_hash(own_hash).await.map_err(|e| e.to_string())?;
     let (hash, has_one_hash) =
         ours.map_err(|e| format!("{local} failed to fetch hash ({e}); check this member's disk"))?;
     let mut differ = Vec::new();

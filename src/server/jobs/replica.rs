@@ -16,7 +16,7 @@ use super::versions;
 use crate::node::threads::Fatal;
 use crate::node::{Clearance, Node};
 use crate::peer::Transport;
-use crate::pool::blocking::run_blocking;
+use crate::pool::blocking::{run_blocking, run_hash};
 
 /// Each check makes the voters hash their stores. So that a link that flaps causes little work, a pause follows that
 /// is this many times as long.
@@ -135,6 +135,6 @@ async fn compare_with(node: &Arc<Node>, voter: &Member, landmarks: &[Landmark]) 
     let Some(theirs) = answer.map(|hash| hashed(hash).kv) else { return Ok(Comparison::Different) };
     node.confirm().await.map_err(|error| error.to_string())?;
     let after = node.newest(Clearance::MEMBER);
-    let compared = run_blocking(move || compare_replica(before, theirs, &after)).await;
+    let compared = run_hash(move || compare_replica(before, theirs, &after)).await;
     compared.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }

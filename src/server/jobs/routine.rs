@@ -4,18 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_core::member::jobs::corruption::{self, Hashed};
+use lockstep_core::member::jobs::data_check::{DataAnswer, DataQuestion};
 use lockstep_core::member::jobs::defrag::TURN_LEASE;
 use lockstep_core::member::jobs::quota::Usage;
 use lockstep_core::member::jobs::routine::{Action, Facts, Note, Outcome, Routine};
-use lockstep_core::member::membership::{Membership, replica};
+use lockstep_core::member::membership::{Member, Membership, replica};
 use lockstep_core::mvcc::{HashKv, read_newest};
+use lockstep_host::client::hashes::ask_one_etcd_at_a_time;
 use tokio::time::Sleep;
 use tracing::warn;
 
 use crate::auth::caller::Caller;
 use crate::node::{Clearance, Node};
 use crate::peer::{HashError, PeerHash, Peers};
-use crate::pool::blocking::run_blocking;
+use crate::pool::blocking::run_hash;
 
 /// The hash of a peer, or why there is none.
 pub(super) struct PeerAnswer {
@@ -60,16 +62,12 @@ pub(super) async fn run(
                 }
                 Outcome::Led(led().map_or(0, |status| status.term))
             }
-            Action::AskVoters { revision, limit_ms } => {
-                let (membership, limit) = (node.membership(), Duration::from_millis(limit_ms));
-                let ask = |voter| async move { node.peers().hash_by_changes(voter, revision, limit).await.map(hashed) };
-                let voters = Vec::from_iter(membership.voters().filter(|voter| voter.id != node.member_id));
-                let answers = futures_util::future::join_all(voters.iter().copied().map(ask)).await;
-                Outcome::Peers(voters.iter().map(|voter| voter.id).zip(answers).collect())
+            Action::AskVoters { questions, limit_ms } => {
+                Outcome::Voters(ask_voters(node, questions, Duration::from_millis(limit_ms)).await)
             }
             Action::Compare(round) => {
                 let view = node.newest(Clearance::MEMBER);
-                Outcome::Compared(run_blocking(move || round.compare(&view)).await.unwrap_or_default())
+                Outcome::Compared(run_hash(move || round.compare(&view)).await.unwrap_or_default())
             }
             Action::Measure => Outcome::Measured(node.measure_file().await),
             Action::Defragment => {
@@ -113,17 +111,28 @@ pub(super) async fn ask_peers(
     revision: i64,
     limit: Duration,
 ) -> Vec<PeerAnswer> {
-    let others = replica::witnesses(membership, member_id).filter(|m| !m.peer_urls.is_empty());
-    let asking = others.map(|member| async move {
-        let answer = peers.hash_kv(member, revision, limit).await;
-        PeerAnswer { id: member.id, urls: member.peer_urls.clone(), answer }
-    });
-    futures_util::future::join_all(asking).await
+    let others = Vec::from_iter(replica::witnesses(membership, member_id).filter(|m| !m.peer_urls.is_empty()).cloned());
+    let ask = |member: Member| async move {
+        let answer = peers.hash_kv(&member, revision, limit).await;
+        PeerAnswer { id: member.id, urls: member.peer_urls, answer }
+    };
+    ask_one_etcd_at_a_time(others, |member| membership.is_etcd(member.id), ask).await
+}
+
+async fn ask_voters(node: &Node, questions: Vec<DataQuestion>, limit: Duration) -> Vec<DataAnswer> {
+    let membership = &node.membership();
+    let ask = |question: DataQuestion| async move {
+        let voter = membership.member(question.voter)?;
+        let (hash, kind) = node.peers().hash_for_data_check(voter, question.revision, question.kind, limit).await?;
+        Some(DataAnswer { question: DataQuestion { kind, ..question }, hashed: hashed(hash) })
+    };
+    let answers = ask_one_etcd_at_a_time(questions, |question| membership.is_etcd(question.voter), ask).await;
+    answers.into_iter().flatten().collect()
 }
 
 async fn own_hash(node: Arc<Node>) -> Option<Hashed> {
     let hash = move || read_newest(|| node.newest(Clearance::MEMBER), |view| corruption::own_hash(view));
-    match run_blocking(hash).await {
+    match run_hash(hash).await {
         Ok(Ok(hashed)) => return hashed,
         Ok(Err(error)) => warn!(%error, "failed to check hash KV"),
         Err(error) => warn!(%error, "failed to check hash KV"),

@@ -11,6 +11,7 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use lockstep_core::member::jobs::corruption::Landmark;
+use lockstep_core::member::jobs::data_check::HashKind;
 use lockstep_core::member::membership::Member;
 use lockstep_host::net::dialer::Dialer;
 use serde::{Deserialize, Serialize};
@@ -62,9 +63,12 @@ struct Question {
     /// Only a replica sends any, with revision 0.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     landmarks: Vec<Landmark>,
-    /// The routine comparison asks, so rows that were hashed before need not be read. Other releases ignore this.
+    /// The data check asks, so a member that awaits a repair refuses. An etcd ignores this.
+    #[serde(rename = "by_changes", skip_serializing_if = "std::ops::Not::not")]
+    is_data_check: bool,
+    /// The data check prefers [`HashKind::Running`]. The response says whether it has that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    by_changes: bool,
+    running: bool,
 }
 
 #[derive(Default, Deserialize, Serialize)]
@@ -76,6 +80,8 @@ struct HashResponse {
     hash_revision: i64,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     contradicts_landmark: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    running: bool,
 }
 
 #[derive(Default, Deserialize, Serialize)]
@@ -98,8 +104,9 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
     let Ok(question) = serde_json::from_slice::<Question>(&body) else {
         return Answer::refuse(StatusCode::BAD_REQUEST, "error unmarshalling request");
     };
-    let hashing = match question.by_changes {
-        true => shared.handler.hash_by_changes(question.revision),
+    let running = question.is_data_check && question.running;
+    let hashing = match question.is_data_check {
+        true => shared.handler.hash_for_data_check(question.revision, kind_of(running)),
         false => shared.handler.hash_kv(question.revision),
     };
     match hashing.await {
@@ -113,7 +120,8 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
             let PeerHash { hash, compact_revision, hash_revision, .. } = hash;
             let contradicts_landmark =
                 !question.landmarks.is_empty() && shared.handler.contradicts(question.landmarks).await;
-            let response = HashResponse { header, hash, compact_revision, hash_revision, contradicts_landmark };
+            let response =
+                HashResponse { header, hash, compact_revision, hash_revision, contradicts_landmark, running };
             Answer::ok("application/json", serde_json::to_vec(&response).expect("numbers"))
         }
         Err(reason) => Answer::refuse(StatusCode::BAD_REQUEST, &reason),
@@ -127,10 +135,20 @@ impl Peers<'_> {
         Ok(first_hash(self.dialer, Some((self, member.id)), &member.peer_urls, question, limit).await?.into_hash())
     }
 
-    /// Like [`Peers::hash_kv`], for the routine comparison. A peer that is down or behind is no reason for a warning.
-    pub(crate) async fn hash_by_changes(self, voter: &Member, revision: i64, limit: Duration) -> Option<PeerHash> {
-        let question = Question { revision, by_changes: true, ..Question::default() };
-        Some(first_hash(self.dialer, Some((self, voter.id)), &voter.peer_urls, question, limit).await.ok()?.into_hash())
+    /// Like [`Peers::hash_kv`], and also returns the kind of the voter's hash. A peer that is down or behind is no
+    /// reason for a warning.
+    pub(crate) async fn hash_for_data_check(
+        self,
+        voter: &Member,
+        revision: i64,
+        kind: HashKind,
+        limit: Duration,
+    ) -> Option<(PeerHash, HashKind)> {
+        let question =
+            Question { revision, is_data_check: true, running: kind == HashKind::Running, ..Question::default() };
+        let response = first_hash(self.dialer, Some((self, voter.id)), &voter.peer_urls, question, limit).await.ok()?;
+        let kind = kind_of(response.running);
+        Some((response.into_hash(), kind))
     }
 
     /// Asks a voter for the hash of its whole history. `None` if its log contradicts a landmark.
@@ -140,7 +158,7 @@ impl Peers<'_> {
         landmarks: &[Landmark],
         limit: Duration,
     ) -> Result<Option<PeerHash>, HashError> {
-        let question = Question { revision: 0, landmarks: landmarks.to_vec(), by_changes: false };
+        let question = Question { landmarks: landmarks.to_vec(), ..Question::default() };
         let response = first_hash(self.dialer, Some((self, voter.id)), &voter.peer_urls, question, limit).await?;
         Ok((!response.contradicts_landmark).then(|| response.into_hash()))
     }
@@ -152,6 +170,10 @@ impl HashResponse {
         let Header { cluster_id, member_id, revision, raft_term } = self.header;
         PeerHash { cluster_id, member_id, revision, raft_term, hash, compact_revision, hash_revision }
     }
+}
+
+fn kind_of(running: bool) -> HashKind {
+    if running { HashKind::Running } else { HashKind::HashKv }
 }
 
 /// `ids` are those of the cluster and of the member that must answer.
@@ -170,7 +192,7 @@ async fn first_hash(
         };
         match asking.await {
             Ok(response) => return Ok(response),
-            Err(error) if question.by_changes => debug!("remote-peer-endpoint" = %url, %error, "got no hash"),
+            Err(error) if question.is_data_check => debug!("remote-peer-endpoint" = %url, %error, "got no hash"),
             Err(error) => {
                 warn!(
                     "requested-revision" = question.revision, "remote-peer-endpoint" = %url, error = %error,

@@ -92,6 +92,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lockstep_core::member::jobs::corruption::Landmark;
+use lockstep_core::member::jobs::data_check::HashKind;
 use lockstep_core::member::membership::border::Claim;
 use lockstep_core::member::membership::version::Version;
 use lockstep_core::member::relay::{Envelope, Relay};
@@ -254,9 +255,9 @@ pub trait Handler: Send + Sync + 'static {
     fn hash_kv(&self, _revision: i64) -> HashFuture<'_> {
         Box::pin(std::future::ready(Err("this member has not started yet".to_owned())))
     }
-    /// Like [`Handler::hash_kv`], for the routine comparison, whose cost follows the changes.
-    fn hash_by_changes(&self, revision: i64) -> HashFuture<'_> {
-        self.hash_kv(revision)
+    /// Like [`Handler::hash_kv`], for the comparison that needs no flag.
+    fn hash_for_data_check(&self, _revision: i64, _kind: HashKind) -> HashFuture<'_> {
+        Box::pin(std::future::ready(Err("this member compares no data".to_owned())))
     }
     /// Whether this member's log is not that of a replica. It is called after [`Handler::hash_kv`].
     fn contradicts(&self, _landmarks: Vec<Landmark>) -> BoxFuture<'_, bool> {

@@ -3,7 +3,7 @@
 //!
 //! The reads of all clients take turns by caller and cost, which limits the memory and the cores that they use. One
 //! connection may take all turns that are free. Long reads have turns of their own, so a short one never waits for
-//! their end. Other work has turns of its own, too, and takes no thread from the reads.
+//! their end. Hashes of the store and other work have turns of their own, too, and take no thread from the reads.
 //!
 //! Dropping a [`BlockingJob`] cancels the job if it has not begun.
 
@@ -23,6 +23,8 @@ const SHORT_READS: usize = 3;
 const LONG_READS: usize = 1;
 /// Further cores add no reads, because each takes memory.
 const MOST_CORES: usize = 16;
+/// So many cores share one hash of the store at a time.
+const CORES_PER_HASH: usize = 2;
 /// The other jobs of clients at a time.
 const OTHER_JOBS: usize = 16;
 /// The threads for what a thread that serves clients starts without a turn, such as the lookup of a client's name.
@@ -40,6 +42,7 @@ thread_local! {
 pub(super) struct Pool {
     /// For short and for long reads.
     reads: [Turns; 2],
+    hashes: Turns,
     others: Turns,
     cores: usize,
     /// The runtime that has the threads. `None` stands for that of a thread that serves no clients.
@@ -62,12 +65,13 @@ impl Pool {
     pub(super) fn for_cores(cores: usize) -> Pool {
         let cores = cores.min(MOST_CORES);
         let reads = [SHORT_READS, LONG_READS].map(|reads| Turns::new((reads * cores) as u64));
-        Pool { reads, others: Turns::new(OTHER_JOBS as u64), cores, runtime: None }
+        let hashes = Turns::new(cores.div_ceil(CORES_PER_HASH) as u64);
+        Pool { reads, hashes, others: Turns::new(OTHER_JOBS as u64), cores, runtime: None }
     }
 
     /// A job that has a turn finds one of these. If the system refuses a thread, the job waits for one that exists.
     pub(super) fn threads(&self) -> usize {
-        (SHORT_READS + LONG_READS) * self.cores + OTHER_JOBS + SPARE_THREADS
+        (SHORT_READS + LONG_READS) * self.cores + self.cores.div_ceil(CORES_PER_HASH) + OTHER_JOBS + SPARE_THREADS
     }
 
     /// The jobs of the calling thread run here from now on.
@@ -89,6 +93,11 @@ pub(crate) fn run_in_turn<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> BlockingJob<T> {
     run_with(POOL.with_borrow(|pool| pool.reads[usize::from(share.cost > SHORT_COST)].clone()), share, work)
+}
+
+/// Runs work that may read the whole store to hash it. It waits only for other hashes, and only they wait for it.
+pub(crate) fn run_hash<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> BlockingJob<T> {
+    run_with(POOL.with_borrow(|pool| pool.hashes.clone()), Share { flow: Flow::MEMBER, cost: 1 }, work)
 }
 
 fn run_with<T: Send + 'static>(

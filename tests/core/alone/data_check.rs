@@ -1,14 +1,15 @@
 //! The comparison of the data, on members with real stores. They lag, compact, restart and are down, and some began
 //! with an older copy, or another one. A member stops only if a majority of the voters shares other data, and the alarm
 //! comes only if two copies differ. Once all run, each outvoted member stops, and the alarm comes only without a
-//! majority.
+//! majority. Only a suspicion makes an etcd scan its store, unless the etcd lags behind a compaction.
 
 use std::sync::Arc;
 
 use lockstep_core::Mutation;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::corruption::{Hashed, alarm};
-use lockstep_core::member::jobs::data_check::{self, DataCheckJob, Finding};
+use lockstep_core::member::jobs::data_check::{self, DataAnswer, DataCheckJob, DataQuestion, Finding, HashKind};
+use lockstep_core::member::jobs::hashes::CompactionHashes;
 use lockstep_core::member::jobs::quota::Usage;
 use lockstep_core::member::jobs::routine::{Action, Facts, Note, Outcome, Routine};
 use lockstep_core::member::membership::{Membership, replica};
@@ -38,6 +39,10 @@ struct Member {
     origin: Origin,
     /// It runs no job, and answers without a linearizable read.
     is_etcd: bool,
+    /// It answers with `HashKV` in place of the running hash, as etcd and release 0.7 do.
+    lacks_running_hash: bool,
+    has_suspected: bool,
+    hashes: CompactionHashes,
     is_up: bool,
     is_outvoted: bool,
     store: Store,
@@ -87,15 +92,17 @@ impl Component for Comparisons {
         ("elect", 2, |all, _| all.term += 1),
         ("stop or start", 1, |all, random| {
             let at = all.any(random);
+            all.members[at].hashes = CompactionHashes::default();
             all.restart(at, random.permille(600));
         }),
     ];
-    const DEEP_STATES: &[&str] = &["outvoted", "split", "confirmed beside other data", "undecided", "recount"];
+    const DEEP_STATES: &[&str] =
+        &["outvoted", "split", "confirmed beside other data", "undecided", "recount", "hash of a compaction"];
     const MUTANTS: &[Mutation] = &[Mutation::DataCheckWithoutRead];
 
     fn new(random: &mut Random) -> Comparisons {
         let (voters, learners) = (*random.pick(&[1, 2, 3, 3, 3, 4, 5]), random.below(2));
-        let (mut membership, odd_permille) = (Members::new(voters, learners).membership, *random.pick(&[0, 250, 500]));
+        let (mut cluster, odd_permille) = (Members::new(voters, learners), *random.pick(&[0, 250, 500]));
         let mut publication = InternalRaftRequest::default();
         replica::declare(&mut publication, false);
         let members = Vec::from_iter((1..=voters + learners).map(|id| {
@@ -103,19 +110,25 @@ impl Component for Comparisons {
             let origin = if is_odd { *random.pick(&[Origin::Older, Origin::Other]) } else { Origin::Newest };
             let is_etcd = random.permille(200);
             note!("member {id}: {origin:?}, etcd: {is_etcd}, voter: {}", id <= voters);
-            membership.learn_role(id, publication.header.as_ref().filter(|_| !is_etcd));
-            Member::new(id, origin, is_etcd)
+            if !is_etcd {
+                cluster.membership.learn_role(id, publication.header.as_ref());
+                cluster.announce(id);
+            }
+            Member { lacks_running_hash: is_etcd || random.permille(200), ..Member::new(id, origin, is_etcd) }
         }));
-        let (membership, voters) = (Arc::new(membership), voters as usize);
+        let (membership, voters) = (Arc::new(cluster.membership), voters as usize);
         Comparisons { membership, members, voters, log: Vec::new(), term: 1, is_alarmed: false }
     }
 
     /// Each member is judged while all run.
     fn finish(&mut self, random: &mut Random) {
-        // An older copy at an etcd shows only by a later write.
-        self.log.push(Entry::Put(0));
-        let newest = self.members.iter().map(|member| member.store.revision()).min().expect("a member");
-        self.log.push(Entry::Compact(newest));
+        // An etcd is compared by the compaction before the last, if all have had the same one before that.
+        for _ in 0..3 {
+            self.log.push(Entry::Put(0));
+            (0..self.members.len()).for_each(|at| self.catch_up(at));
+            let newest = self.members.iter().map(|member| member.store.revision()).min().expect("a member");
+            self.log.push(Entry::Compact(newest));
+        }
         for at in 0..self.members.len() {
             self.is_alarmed = false;
             for other in 0..self.members.len() {
@@ -153,16 +166,23 @@ impl Comparisons {
     fn restart(&mut self, at: usize, is_up: bool) {
         let member = &mut self.members[at];
         member.is_up = is_up && !member.is_outvoted;
-        (member.job, member.action) = (DataCheckJob::new(at as u64 + 1, INTERVAL_MS, 0), Action::Rest);
+        member.job = DataCheckJob::new(at as u64 + 1, INTERVAL_MS, 0, member.hashes.clone());
+        member.action = Action::Rest;
     }
 
     fn catch_up(&mut self, at: usize) {
-        let Member { store, applied, .. } = &mut self.members[at];
+        let Member { store, applied, hashes, .. } = &mut self.members[at];
         for entry in &self.log[std::mem::replace(applied, self.log.len())..] {
             match *entry {
                 Entry::Put(key) => _ = store.write().put(vec![key].into(), "v".into(), 0),
                 Entry::Delete(key) => _ = store.write().delete_range(&[key], b""),
-                Entry::Compact(revision) => _ = store.compact(revision).map(|_| store.compact_step(3)),
+                Entry::Compact(revision) => {
+                    let hash = store.publish(*applied as u64).hash_kv(revision).ok().filter(|_| revision > 0);
+                    if store.compact(revision).is_ok() {
+                        hash.into_iter().for_each(|hash| hashes.keep(hash, true));
+                        let _ = store.compact_step(3);
+                    }
+                }
             }
         }
     }
@@ -176,15 +196,25 @@ impl Comparisons {
         Ok(())
     }
 
-    fn answer(&mut self, at: usize, revision: i64) -> Option<Hashed> {
-        let Member { is_up, is_etcd, .. } = self.members[at];
-        if !is_up || !is_etcd && revision == 0 && self.read(at).is_err() {
+    fn answer(&mut self, asker: usize, mut question: DataQuestion) -> Option<DataAnswer> {
+        let at = question.voter as usize - 1;
+        let Member { is_up, is_etcd, lacks_running_hash, .. } = self.members[at];
+        if !is_up || !is_etcd && question.revision == 0 && self.read(at).is_err() {
             return None;
         }
+        if lacks_running_hash {
+            question.kind = HashKind::HashKv;
+        }
         let view = self.members[at].view();
-        let whole = view.hash_kv(revision).ok().map(|kv| Hashed { kv, revision: view.rev() });
-        assert!(is_etcd || data_check::hash(&view, revision) == whole, "the kept digests are wrong");
-        whole
+        if let Some(kv) = self.members[at].hashes.at(question.revision).filter(|_| is_etcd) {
+            reached("hash of a compaction");
+            return Some(DataAnswer { question, hashed: Hashed { kv, revision: view.rev() } });
+        }
+        let hashed = data_check::hash(&view, question.revision, question.kind)?;
+        let asker = &self.members[asker];
+        let lags = question.revision > 0 && view.compact_rev() < asker.store.compact_revision();
+        assert!(!is_etcd || asker.has_suspected || lags, "an etcd scans its store for {question:?}");
+        Some(DataAnswer { question, hashed })
     }
 
     /// Carries out one action of a member's job, with writes between the answers of the voters.
@@ -200,17 +230,18 @@ impl Comparisons {
                 (most_ms * u64::from(term == self.term), Outcome::Led(self.term))
             }
             Action::CatchUp => (1, Outcome::Answered(self.read(at))),
-            Action::AskVoters { revision, .. } => {
-                if revision != 0 {
+            Action::AskVoters { questions, .. } => {
+                let is_of_lockstep = |question: &DataQuestion| !self.members[question.voter as usize - 1].is_etcd;
+                if questions.iter().any(|question| question.revision != 0 && is_of_lockstep(question)) {
                     reached("recount");
                 }
-                let answers = (0..self.voters).filter(|voter| *voter != at).map(|voter| {
+                let answers = questions.into_iter().filter_map(|question| {
                     if random.permille(writes_permille) {
                         self.write(random);
                     }
-                    (voter as u64 + 1, self.answer(voter, revision))
+                    self.answer(at, question)
                 });
-                (1, Outcome::Peers(answers.collect()))
+                (1, Outcome::Voters(answers.collect()))
             }
             Action::Compare(round) => (1, Outcome::Compared(round.compare(&self.members[at].view()))),
             Action::Propose(request) => {
@@ -251,6 +282,10 @@ impl Comparisons {
                 assert!(differing.iter().all(|id| origin_of(id) != own), "a false alarm");
                 reached(if matches!(finding, Finding::Split { .. }) { "split" } else { "confirmed beside other data" });
             }
+            Finding::Suspected { differing } => {
+                assert!(differing.iter().all(|id| origin_of(id) != own), "a false suspicion");
+                self.members[at].has_suspected = true;
+            }
             Finding::Outvoted { by } => {
                 let most = self.majority().filter(|most| *most != own);
                 assert!(by.iter().all(|id| Some(origin_of(id)) == most), "it is not outvoted");
@@ -268,9 +303,22 @@ impl Member {
         if origin != Origin::Older {
             store.write().put("key".into(), format!("{origin:?}").into(), 0);
         }
-        let (job, action) = (DataCheckJob::new(id, INTERVAL_MS, 0), Action::Rest);
-        let (is_up, is_outvoted) = (true, false);
-        Member { origin, is_etcd, is_up, is_outvoted, store, _backend, applied: 0, job, action, now: Instant(0) }
+        let hashes = CompactionHashes::default();
+        Member {
+            origin,
+            is_etcd,
+            lacks_running_hash: is_etcd,
+            has_suspected: false,
+            job: DataCheckJob::new(id, INTERVAL_MS, 0, hashes.clone()),
+            hashes,
+            is_up: true,
+            is_outvoted: false,
+            store,
+            _backend,
+            applied: 0,
+            action: Action::Rest,
+            now: Instant(0),
+        }
     }
 
     fn view(&mut self) -> Arc<View> {
@@ -300,17 +348,23 @@ fn a_large_store_pays_by_its_changes() {
             if compacts {
                 store.compact(store.revision()).expect("a compaction");
             }
-            let batch = store.seal().expect("a batch");
-            store.committed(backend.commit(&batch).expect("a commit"));
+            if let Some(batch) = store.seal() {
+                store.committed(backend.commit(&batch).expect("a commit"));
+            }
             let (view, before) = (store.publish(0), disk.counters().reads);
-            let hashed = data_check::hash(&view, 0).expect("a hash");
-            let reads = disk.counters().reads - before;
-            assert_eq!(Ok(hashed.kv), view.hash_kv(0));
-            reads
+            // The voters have slightly different revisions.
+            for behind in [0, 3, 1, 2] {
+                let at = (view.rev() - behind).max(view.compact_rev());
+                data_check::hash(&view, at, HashKind::Running).expect("a hash");
+            }
+            disk.counters().reads - before
         };
         let first = reads_after(&mut (0..KEYS), is_compacted);
-        let later = reads_after(&mut (0..KEYS).step_by(KEYS as usize / 10), false);
-        println!("compacted: {is_compacted}; the first hash makes {first} reads, and that after 10 writes {later}");
-        assert!(20 * later < first, "{later} reads after 10 writes, and {first} for all keys");
+        // So many scattered keys change nearly half of the runs of the digests.
+        let later = reads_after(&mut (0..KEYS).step_by(100), false);
+        let unchanged = reads_after(&mut (0..0), false);
+        println!("compacted: {is_compacted}; reads: {first} at first, {later} after writes, {unchanged} without");
+        assert!(20 * later < first, "{later} reads after writes of 1 % of the keys, and {first} for all keys");
+        assert!(50 * unchanged < first, "{unchanged} reads without a write, and {first} for all keys");
     }
 }

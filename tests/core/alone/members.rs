@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::membership::generation::{Generation, announcement};
 use lockstep_core::member::membership::reconfigure::Change;
 use lockstep_core::member::membership::{Member, Membership, replica};
 use lockstep_core::mvcc::{Backend, Options, Store};
@@ -48,5 +49,9 @@ impl Members {
         let attributes =
             Attributes { name: format!("m{machine}"), client_urls: vec![format!("http://m{machine}:2379")] };
         self.membership.set_attributes(&mut self.store, id, &attributes);
+    }
+
+    pub fn announce(&mut self, id: u64) {
+        self.membership.announce(&mut self.store, id, &announcement(Generation::NEWEST, false));
     }
 }

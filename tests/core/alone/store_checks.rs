@@ -62,7 +62,11 @@ pub fn view(view: &View, model: &Model, random: &mut Random) -> Result<(), Error
     (0..3).try_for_each(|_| range(view, model, random))?;
     let at = random.between(model.compact_rev.max(1) as u64, model.rev as u64) as i64;
     assert_eq!(view.hash_kv(at)?.hash, model.hash_kv(at), "HashKV at {at}");
-    assert_eq!(view.hash_by_changes(at)?.hash, model.hash_kv(at), "the hash by the changes at {at}");
+    // Unlike HashKV, it is refused as soon as a later compaction has been hashed.
+    match view.running_hash(at) {
+        Err(Error::Overtaken) => {}
+        hash => assert_eq!(hash?, model.running_hash(at), "the running hash at {at}"),
+    }
     Ok(())
 }
 

@@ -6,9 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::corruption::hash_for_check;
-use crate::mvcc::read::Error;
-use crate::mvcc::{HashKv, View};
+use crate::mvcc::HashKv;
 
 /// The number of hashes that are kept, as in etcd.
 const KEPT: usize = 10;
@@ -25,12 +23,6 @@ impl CompactionHashes {
     /// The hashes that a check for corruption may compare.
     pub(crate) fn comparable(&self) -> Vec<HashKv> {
         self.0.lock().values().filter(|(_, is_comparable)| *is_comparable).map(|(hash, _)| *hash).collect()
-    }
-
-    /// Answers a peer's check: with the hash of the compaction to `revision` if it is kept, or else as
-    /// [`hash_for_check`] does.
-    pub fn hash_kv(&self, view: &View, revision: i64) -> Result<HashKv, Error> {
-        self.at(revision).map_or_else(|| hash_for_check(view, revision), Ok)
     }
 
     pub fn keep(&self, hash: HashKv, is_comparable: bool) {

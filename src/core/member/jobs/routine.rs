@@ -11,7 +11,7 @@ use super::compactor::Compactor;
 use super::corruption::{
     self, Answers, CompactionCheck, Comparison, Findings, Hashed, Input, PeriodicCheck, Question, Rule, Step, Verdict,
 };
-use super::data_check::{Finding, Round};
+use super::data_check::{DataAnswer, DataQuestion, Finding, Round};
 use super::defrag::{File, Turn};
 use super::hashes::CompactionHashes;
 use super::quota::{self, Effect, Quota, Usage};
@@ -59,8 +59,8 @@ pub enum Action {
     AskPeers { revision: i64, pause_ms: u64 },
     /// Wait until a leader of another term is known, but no longer than this, for [`Outcome::Led`].
     AwaitElection { term: u64, most_ms: u64 },
-    /// Ask the other voters for their [`hash`](super::data_check::hash), for [`Outcome::Peers`].
-    AskVoters { revision: i64, limit_ms: u64 },
+    /// Ask these voters for their [`hash`](super::data_check::hash), for [`Outcome::Voters`].
+    AskVoters { questions: Vec<DataQuestion>, limit_ms: u64 },
     /// Run [`Round::compare`] on the newest view, for [`Outcome::Compared`].
     Compare(Round),
     /// Look at the store's file, for [`Outcome::Measured`].
@@ -76,6 +76,8 @@ pub enum Outcome {
     /// `None` if the member has no hash that it may compare.
     Hashed(Option<Hashed>),
     Peers(Answers),
+    /// A voter that has returned no hash is left out.
+    Voters(Vec<DataAnswer>),
     /// The term of the leader; 0 if there is none.
     Led(u64),
     Compared(Vec<Comparison>),

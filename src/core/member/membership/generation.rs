@@ -127,8 +127,13 @@ impl Membership {
     }
 
     /// Whether a member has run without an announcement, as an etcd does.
-    pub(crate) fn has_etcd(&self) -> bool {
-        Generation::Lockstep.unknown_to_running(self).next().is_some()
+    pub fn has_etcd(&self) -> bool {
+        self.members.keys().any(|id| self.is_etcd(*id))
+    }
+
+    /// Whether this member has run without an announcement.
+    pub fn is_etcd(&self, id: u64) -> bool {
+        self.has_run(id) && !self.has_announced(id)
     }
 
     /// Whether a member may be an etcd. That is not known of a member that has not started yet.

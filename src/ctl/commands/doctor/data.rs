@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lockstep_host::client::hashes::ask_one_etcd_at_a_time;
 use lockstep_host::client::{Retry, maintenance, tenancy};
 use lockstep_proto::etcdserverpb::{HashKvRequest, HashKvResponse, RangeRequest};
 use lockstep_proto::locksteppb::{Folder, SizesRequest};
@@ -79,12 +80,14 @@ async fn largest_key(client: &Client, member: &Member) -> Option<Folder> {
 }
 
 async fn compare_replicas(client: &Client, replicas: &[&Member], voters: &[&Member], data: &mut Data) {
-    let pairs = replicas.iter().zip(voters.iter().cycle()).map(async |(replica, voter)| {
+    let compare_pair = |(replica, voter)| async move {
         let mut pair = Data::default();
-        pair.obstacle = compare(client, &[*replica, *voter], &mut pair).await.err();
+        pair.obstacle = compare(client, &[replica, voter], &mut pair).await.err();
         pair
-    });
-    for (replica, pair) in replicas.iter().zip(join_all(pairs).await) {
+    };
+    let pairs = replicas.iter().copied().zip(voters.iter().copied().cycle());
+    let pairs = ask_one_etcd_at_a_time(pairs, |(_, voter)| voter.is_etcd(), compare_pair).await;
+    for (replica, pair) in replicas.iter().zip(pairs) {
         if pair.compared_at.is_some() || !pair.different.is_empty() {
             data.compared_replicas.push(replica.endpoint.clone());
         }
@@ -134,7 +137,8 @@ async fn compare(client: &Client, members: &[&Member], data: &mut Data) -> Resul
         // At the revision of a compaction, some members answer with a hash from before it, and some refuse. With 0,
         // each hashes its newest revision, which is the same while nobody writes.
         let revision = if attempt % 2 == 0 { seen } else { 0 };
-        let answers = join_all(members.iter().map(|member| hash(client, member, revision, deadline))).await;
+        let ask = |member| hash(client, member, revision, deadline);
+        let answers = ask_one_etcd_at_a_time(members.iter().copied(), |member| member.is_etcd(), ask).await;
         let answers = match answers.into_iter().collect::<Result<Vec<HashKvResponse>, String>>() {
             Err(why) if NOT_THERE.iter().any(|text| why.contains(text)) => continue,
             answers => answers?,

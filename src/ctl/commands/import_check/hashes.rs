@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use lockstep_host::client::hashes::ask_one_etcd_at_a_time;
 use lockstep_host::client::{Client, Log, Retry, Settings, maintenance};
 use lockstep_proto::etcdserverpb::{HashKvRequest, HashKvResponse};
 use tokio::time::{Instant, sleep};
@@ -48,7 +48,8 @@ pub(super) async fn compare(settings: &Settings, cluster: &Cluster, limit: Durat
     let mut has_differed = false;
     let mut why = "the revisions of the members differ".to_owned();
     for _ in 0..ATTEMPTS_MAX {
-        let answers = join_all(members.iter().map(|member| hash(settings, member, revision, deadline))).await;
+        let ask = |member| hash(settings, member, revision, deadline);
+        let answers = ask_one_etcd_at_a_time(members.iter().copied(), |member| !member.is_lockstep(), ask).await;
         let answers: Result<Vec<HashKvResponse>, (&Member, String)> = answers.into_iter().collect();
         revision = match answers {
             Err((member, error)) => {

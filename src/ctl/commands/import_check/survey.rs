@@ -2,20 +2,19 @@
 
 use futures_util::future::join_all;
 use lockstep_core::interop::release::Release;
-use lockstep_host::client::{Client, Log, Retry, Settings, cluster, maintenance};
+use lockstep_host::client::{Client, Log, Retry, Settings, cluster};
 use lockstep_proto::etcdserverpb::auth_client::AuthClient;
 use lockstep_proto::etcdserverpb::{
-    AuthStatusRequest, Member as Listed, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
+    AuthStatusRequest, Member as Listed, MemberListRequest, MemberListResponse, StatusResponse,
 };
 use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::client::connect;
 use crate::flags::Flags;
+use crate::survey::probe::status_and_version;
 use crate::{Failure, code, security};
 
-/// The header by which a Lockstep server tells its version in the response to `Status`.
-const VERSION_HEADER: &str = "lockstep-version";
 /// The errors of requests for which the user has too few rights.
 const DENIALS: [&str; 8] = [
     "etcdserver: user name is empty",
@@ -230,13 +229,7 @@ async fn find(settings: &Settings, known: &[State], member: Listed) -> Member {
 async fn ask(settings: &Settings, endpoint: &str) -> Result<State, String> {
     connect(settings, endpoint).await?;
     let client = Client::new(settings, vec![endpoint.to_owned()], Log::Command)?;
-    let send = async |channel, request| {
-        let response = maintenance(channel).status(request).await?;
-        let version = response.metadata().get(VERSION_HEADER).and_then(|version| version.to_str().ok());
-        let version = version.map(str::to_owned);
-        Ok(response.map(|status| (status, version)))
-    };
-    let (status, version) = client.call(client.deadline(), Retry::Yes, StatusRequest {}, send).await?;
+    let (status, version) = status_and_version(&client).await?;
     let page = async |path| match timeout(settings.command_timeout, settings.page(endpoint, "GET", path)).await {
         Ok(Ok((status, body))) => (status, body),
         // Servers with --listen-client-http-urls have no pages here.

@@ -9,11 +9,11 @@ use lockstep_proto::etcdserverpb::Member;
 
 use super::cluster::{Cluster, shown};
 use super::{change, no_quorum};
-use crate::client::{Client, Settings};
+use crate::client::{Client, Settings, block_on};
 use crate::commands::confirm::{DRY_RUN, YES, confirm};
 use crate::commands::snapshot::failed;
 use crate::flags::{Kind, flag};
-use crate::survey::probe::find_damage;
+use crate::survey::probe::{find_damage, status_and_version};
 use crate::tree::Command;
 use crate::{Action, Context, Failure, code, emit, leaf, say_error};
 
@@ -71,7 +71,9 @@ fn run(context: &mut Context) -> Result<(), Failure> {
     let quiet =
         Client::open_with(&Settings { report: |_| {}, command_timeout: HASH_LIMIT, ..client.settings.clone() })?;
     let reached = Vec::from_iter(voters.iter().filter_map(|voter| Some(cluster.reach(voter).ok()?.0)));
-    reached.iter().for_each(|url| _ = quiet.hash_kv(url, Default::default()));
+    // An etcd tells of no damage, and would serve no request meanwhile.
+    let is_etcd = |url: &str| matches!(block_on(status_and_version(&quiet.at(url))), Ok((_, None)));
+    reached.iter().filter(|url| !is_etcd(url)).for_each(|url| _ = quiet.hash_kv(url, Default::default()));
     // The log and cached pages need a verification, whose result the check reads.
     find_damage(&client.settings, &reached);
     let (_, status) = cluster.reach(cluster.precheck(&voters, None)?).map_err(failed)?;

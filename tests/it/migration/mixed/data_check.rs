@@ -3,9 +3,10 @@
 use lockstep::proto::etcdserverpb::*;
 
 use super::corruption::{OTHER, VALUE, alarms, replicate_value, tamper, work};
-use super::start::{clients, lead, mixed, replace};
+use super::start::{clients, lead, mixed, replace, restart};
 use crate::cluster::replicas::add_learner;
 use crate::util::cluster::{Cluster, Kind, Member};
+use crate::util::metrics::Page;
 use crate::util::oracle::{self, Etcd};
 use crate::util::parallel::at_once;
 use crate::util::soak;
@@ -17,6 +18,19 @@ const OFTEN: &str = "--data-check-interval=1s";
 
 fn confirmations(member: &Member) -> usize {
     member.log().matches(CONFIRMED).count()
+}
+
+/// How often this etcd has hashed its whole store.
+fn scans(etcd: &Member) -> f64 {
+    Page::of(&etcd.client_url()).value("etcd_mvcc_hash_rev_duration_seconds_count")
+}
+
+/// Compacts, and waits until all three members have the hash of that compaction.
+fn compact(cluster: &Cluster) {
+    let kept = |i: usize| cluster.members[i].log().matches("storing new hash").count();
+    let before = [0, 1, 2].map(kept);
+    eventually("a compaction", || work(&cluster.client(0)));
+    eventually("its hashes", || (0..3).all(|i| kept(i) > before[i]));
 }
 
 /// Writes and compacts until each of these members has compared its data again.
@@ -35,7 +49,7 @@ fn stay_sound(cluster: &Cluster, ours: &[usize], what: &str) {
 /// Members that had been restored from different backups were converted, and answered linearizable reads differently.
 #[test]
 fn only_the_outvoted_member_stops() {
-    at_once([&[][..], &[0, 1]], |ours| {
+    at_once([&[][..], &[0], &[0, 1]], |ours| {
         let Some(mut cluster) = mixed(Etcd::V37, ours, &[], |_| ()) else { return };
         replicate_value(&cluster);
         cluster.members[2].terminate();
@@ -49,7 +63,15 @@ fn only_the_outvoted_member_stops() {
         let (old, made) = (cluster.members[2].data_dir.clone(), cluster.dir().join("made"));
         super::import(&old, &made);
         cluster.members[2].switch_to(Kind::Lockstepd, &made);
-        super::refuses(&mut cluster, 2, OUTVOTED);
+        if ours.is_empty() {
+            // Beside etcds alone, only the hashes of compactions show the difference.
+            restart(&mut cluster, 2);
+            (0..2).for_each(|_| compact(&cluster));
+            assert!(!cluster.members[2].wait_end().success());
+            assert!(cluster.members[2].log().contains(OUTVOTED), "{}", cluster.members[2].log());
+        } else {
+            super::refuses(&mut cluster, 2, OUTVOTED);
+        }
         super::refuses(&mut cluster, 2, "member/diverged.json keeps this member from starting");
         for i in 0..2 {
             cluster.set(i, "later", "v");
@@ -77,16 +99,19 @@ fn two_voters_that_differ_raise_the_alarm_and_keep_their_data() {
     }
 }
 
+/// An etcd serves no request while it scans its store, and each start and election made all etcds do that at once.
 #[test]
-fn equal_data_passes_beside_etcds() {
+fn equal_data_passes_beside_etcds_without_a_scan() {
     at_once(soak::cases([Etcd::V37, Etcd::V35Newest], [Etcd::V36]), |release| {
         let Some(mut cluster) = mixed(release, &[2], &[], |_| ()) else { return };
         replicate_value(&cluster);
+        (0..2).for_each(|_| compact(&cluster));
         // Without the flag, only a start or an election begins a comparison.
         cluster.members[2].wait_for_log(CONFIRMED);
         let (before, leader) = (confirmations(&cluster.members[2]), cluster.leader());
         lead(&clients(&cluster), (leader + 1) % 3);
         eventually("a comparison after the election", || confirmations(&cluster.members[2]) > before);
+        assert_eq!([0, 1].map(|i| scans(&cluster.members[i])), [0.0; 2], "{release:?}");
         cluster.members[2].add_flags(&[OFTEN]);
         cluster.members[2].restart();
         (0..3).for_each(|_| stay_sound(&cluster, &[2], &format!("{release:?}")));
