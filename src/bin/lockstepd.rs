@@ -5,6 +5,13 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// Runs before the allocator's constructor, which has the priority 101 and would get the first huge pages.
+// SAFETY: the function makes one system call, and needs nothing of the runtime.
+#[cfg(target_os = "linux")]
+#[unsafe(link_section = ".init_array.00100")]
+#[used]
+static BEFORE_ALLOCATOR: extern "C" fn() = lockstep_host::os::process::refuse_huge_pages;
+
 fn main() -> ExitCode {
     // SAFETY: there is no other thread yet.
     let args = unsafe { lockstep::begin_process() }.to_vec();

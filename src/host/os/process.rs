@@ -94,7 +94,7 @@ fn overwrite_arguments(line: &[u8], shown: &[u8]) -> Option<()> {
 }
 
 /// Where the kernel's setting is `always`, each touched byte of the heap would take 2 MiB. Children inherit this.
-pub fn refuse_huge_pages() {
+pub extern "C" fn refuse_huge_pages() {
     // SAFETY: the call has no pointers. If it fails, the process only takes more memory.
     #[cfg(target_os = "linux")]
     unsafe {

@@ -79,7 +79,6 @@ pub fn main_of(
     run: impl FnOnce(Config) -> Result<(), String>,
 ) -> ExitCode {
     signals::obey_as_process_1();
-    lockstep_host::os::process::refuse_huge_pages();
     let args: Vec<OsString> = args.collect();
     let Ok(args) = args.into_iter().map(OsString::into_string).collect::<Result<Vec<String>, _>>() else {
         eprintln!("cannot read the command line: an argument is not valid UTF-8");
