@@ -82,6 +82,12 @@ impl Account for Memory {
     fn release(&self, bytes: usize) {
         self.0.fetch_sub(bytes, Ordering::Relaxed);
     }
+
+    fn watch(&self, _: usize) -> bool {
+        true
+    }
+
+    fn unwatch(&self, _: usize) {}
 }
 
 impl Watching {
@@ -120,7 +126,7 @@ impl Watching {
         }
         lane.streams.insert(stream);
         lane.step(now, Input::Open { stream });
-        lane.subscriber.set_account(stream, memory);
+        lane.subscriber.set_account(stream, memory, false);
     }
 
     pub(crate) fn close(&mut self, now: Instant, stream: StreamId) {

@@ -32,19 +32,22 @@ const LOCKS: &[&str] = &[
     "busy > enter, found-behind > claim, second > look, busy > look, none > check, busy > check, rewritten > won 9",
     // The first txn may be applied after its timeout.
     "busy > enter, late, found > won 9",
-    "leaderless > settle etcdserver: request timed out, leaderless > settle, late, found > leave, applied >",
-    "leaderless > settle etcdserver: request timed out, late, denied > leave, applied >",
-    "leaderless > settle etcdserver: request timed out, lost, leaderless >",
-    "leaderless > settle etcdserver: request timed out, refused >",
+    // Without a leader, the call writes nothing to learn its outcome.
+    "leaderless > wait etcdserver: request timed out, leaderless > wait, late, over > leave, applied >",
+    "leaderless > wait etcdserver: request timed out, lost, over >",
+    "leaderless > wait etcdserver: request timed out, busy > settle, busy > settle, late, found > leave, applied >",
+    "leaderless > wait etcdserver: request timed out, busy > settle, late, denied > leave, applied >",
+    "leaderless > wait etcdserver: request timed out, busy > settle, leaderless > wait, lost, leaderless >",
+    "leaderless > wait etcdserver: request timed out, busy > settle, refused >",
     // Another call has created the key, unless a snapshot has hidden that this one has.
-    "leaderless > settle etcdserver: request timed out, found-behind >",
-    "leaderless > settle etcdserver: request timed out, hidden, found > leave-unless-oldest, applied >",
+    "leaderless > wait etcdserver: request timed out, busy > settle, found-behind >",
+    "leaderless > wait etcdserver: request timed out, hidden, over > settle, found > leave-unless-oldest, applied >",
     "created-behind > look, leaderless > leave, applied > etcdserver: request timed out",
     "created-behind > look, key > watch, denied > leave, busy > leave denied, busy > leave, denied >",
     // A canceled call deletes what it has written, unless an earlier call may hold the lock.
-    "cancel >, created > leave, applied >",
-    "cancel >, found >",
-    "cancel >, busy > settle, late, found > leave, applied >",
+    "cancel > wait, late, over > leave, applied >",
+    "cancel > wait, lost, over >",
+    "cancel > wait, busy > settle, late, found > leave, applied >",
     "found > claim, cancel >, first >",
     "found-behind > claim, cancel >, second > leave-claimed, applied >",
     "created-behind > look, key > watch, cancel > leave, applied >",
@@ -209,6 +212,7 @@ fn input(word: &str) -> Input {
         "busy" | "leaderless" => failed(EtcdError::Timeout.message(), word == "busy"),
         "denied" => failed("denied", true),
         "cancel" => Input::Canceled,
+        "over" => Input::Outcomes,
         _ => panic!("{word} is no response"),
     }
 }
@@ -222,6 +226,7 @@ fn deletion(written: i64) -> TxnRequest {
 fn describe(goal: &Goal, Effects { request, answer, .. }: Effects) -> String {
     let known = [
         ("enter", Request::Txn(place().enter(goal))),
+        ("wait", Request::Outcomes),
         ("settle", Request::Txn(place().settle())),
         ("leave", Request::Txn(deletion(OWN))),
         ("leave-claimed", Request::Txn(deletion(9))),

@@ -46,9 +46,11 @@ struct World {
     memory: Option<Arc<Memory>>,
 }
 
-/// The bytes that wait, and their limit.
+/// The bytes that wait, their limit, and the bytes of the watchers.
 #[derive(Debug)]
-struct Memory(AtomicUsize, usize);
+struct Memory(AtomicUsize, usize, AtomicUsize);
+
+const WATCHED_BYTES: usize = 10 << 20;
 
 impl Account for Memory {
     fn number(&self) -> u64 {
@@ -65,6 +67,15 @@ impl Account for Memory {
 
     fn release(&self, bytes: usize) {
         self.0.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    fn watch(&self, bytes: usize) -> bool {
+        let with_it = |held| Some(held + bytes).filter(|sum| *sum <= WATCHED_BYTES);
+        self.2.fetch_update(Ordering::Relaxed, Ordering::Relaxed, with_it).is_ok()
+    }
+
+    fn unwatch(&self, bytes: usize) {
+        self.2.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
 
@@ -165,7 +176,7 @@ impl World {
         self.opened += 1;
         self.streams.insert(self.opened, VecDeque::new());
         self.step(Input::Open { stream: self.opened });
-        self.memory.iter().for_each(|memory| self.watchers.set_account(self.opened, memory.clone()));
+        self.memory.iter().for_each(|memory| self.watchers.set_account(self.opened, memory.clone(), false));
         self.opened
     }
 
@@ -524,7 +535,7 @@ fn a_large_revision_is_one_response() {
 #[test]
 fn streams_that_nobody_reads_stay_within_their_account_and_lose_nothing() {
     const LIMIT: usize = 100_000;
-    let memory = Arc::new(Memory(0.into(), LIMIT));
+    let memory = Arc::new(Memory(0.into(), LIMIT, 0.into()));
     let mut w = World { memory: Some(memory.clone()), ..World::new(Options::default()) };
     let streams = [(); 20].map(|()| w.open());
     streams.iter().for_each(|stream| w.create(*stream, on("k", "")));
@@ -731,7 +742,7 @@ fn play(seed: u64, steps: u64, received: &mut BTreeMap<&'static str, usize>) {
         catch_up_rows: 1 + (rng.next_u64() % 10) as usize,
         catch_up_bytes: 50 + (rng.next_u64() % 500) as usize,
     };
-    let memory = Arc::new(Memory(0.into(), [1_000, 10_000, 1 << 20][(rng.next_u64() % 3) as usize]));
+    let memory = Arc::new(Memory(0.into(), [1_000, 10_000, 1 << 20][(rng.next_u64() % 3) as usize], 0.into()));
     let mut w = World { memory: Some(memory.clone()), ..World::new(options) };
     let mut r = Random {
         rng,
@@ -860,4 +871,37 @@ fn previous_values_come_from_the_view() {
     // A watcher that is created after the compaction does not get the compacted value as `prev_kv`.
     w.create(s, WatchCreateRequest { prev_kv: true, ..from(6, on("a", "")) });
     check(&mut w, s, &["1 created @6", "1 @6: a=4/6"]);
+}
+
+/// Each watcher that ended gave back the average of its stream, so short watchers that came and went lifted the limit.
+#[test]
+fn a_watcher_gives_back_exactly_its_own_memory() {
+    let mut world = World::new(Options::default());
+    let memory = Arc::new(Memory(0.into(), 1 << 20, 0.into()));
+    world.memory = Some(memory.clone());
+    let stream = world.open();
+    let create = |watch_id, bytes, start_revision| {
+        let key = vec![b'x'; bytes];
+        RequestUnion::CreateRequest(WatchCreateRequest { key, watch_id, start_revision, ..Default::default() })
+    };
+    let cancel = |watch_id| RequestUnion::CancelRequest(WatchCancelRequest { watch_id });
+    let watched = || memory.2.load(Ordering::Relaxed);
+    (1..=10).for_each(|id| world.ask(stream, create(id, 900_000, 0)));
+    let full = watched();
+    let short_ones = [create(11, 1, 0), cancel(11), create(1, 1, 0), create(12, 1, -1), create(13, 1_000_000, 0)];
+    for request in short_ones {
+        world.ask(stream, request);
+    }
+    assert_eq!(world.streams[&stream].back().map(|last| &last.what), Some(&What::Refused(EtcdError::TooManyRequests)));
+    assert_eq!(watched(), full);
+
+    // A compacted watcher keeps its id until it is canceled, but not its key.
+    (0..3).for_each(|_| world.put("k", "v"));
+    world.compact(3);
+    world.ask(stream, create(14, 100_000, 1));
+    world.wants_catch_up = false;
+    world.step(Input::CatchUp(world.view.clone()));
+    assert!((full + 1..full + 1_000).contains(&watched()));
+    world.step(Input::Close { stream });
+    assert_eq!(watched(), 0);
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use lockstep_core::member::apply;
 use lockstep_core::member::driver::{Confirmed, Notice, Output, ToApply, ToBackend, ToConsensus, ToLog};
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::jobs::quota;
+use lockstep_core::member::jobs::{quota, v2_expiry};
 use lockstep_core::member::raft::{Input, Proposal, ReadRequest};
 use lockstep_core::mutation;
 use lockstep_core::mvcc::read::Read;
@@ -13,6 +13,7 @@ use lockstep_core::ports::clock::Instant;
 use prost::Message;
 
 use super::{Event, Process, SimMember};
+use crate::clock::unix_ns;
 use crate::facts::Fact;
 
 /// The time after which the proposal of an alarm expires.
@@ -109,8 +110,8 @@ impl Process {
                 events.push(Event::UsersChanged);
             }
             Notice::V2(news) => {
-                self.v2_expiry.changed(news.next_expiry);
-                self.v2_due = None;
+                let former = self.v2_expiry.changed(news.next_expiry);
+                self.v2_due.take_if(|_| v2_expiry::is_urgent(former, news.next_expiry, || unix_ns(now)));
                 events.extend(news.notices.into_iter().map(Event::V2));
             }
             Notice::Membership(_) => {}
@@ -129,7 +130,12 @@ impl Process {
             }
             Notice::Replies(replies) => {
                 for reply in replies {
+                    let is_lost = matches!(reply.result, Err(EtcdError::LeaderChanged));
                     let Some(apply::Reply { id, result }) = self.unless_lost(now, reply) else { continue };
+                    // The client gets a timeout, but a call of `Lock` follows the replies of consensus.
+                    events.extend(
+                        is_lost.then_some(Event::LateReply { request: id, result: Err(EtcdError::LeaderChanged) }),
+                    );
                     if let Ok(apply::Response::Defragmented(done)) = &result {
                         self.open_defragmentations -= 1;
                         self.facts.extend(done.clone().err().map(Fact::DefragmentationFailed));

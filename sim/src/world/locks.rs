@@ -12,9 +12,10 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::leaderless::Leadership;
 use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::ops::revision_of;
-use lockstep_core::member::queue::{Attempts, Contender, Input, Request, Won, step_in_cluster};
+use lockstep_core::member::queue::{ATTEMPT_FOLLOWED_MS, Attempts, Contender, Input, Request, Won, step_in_cluster};
 use lockstep_core::member::watch;
 use lockstep_core::mvcc::View;
+use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, TxnResponse, WatchCreateRequest, WatchRequest};
 
@@ -145,6 +146,11 @@ impl LockCalls {
         // The members of a scenario may publish nothing.
         let do_all_claim = site.knobs.publish == 0
             || site.machines[&member].member.membership().is_some_and(|it| Generation::ClaimedKeys.is_known_to_all(it));
+        // Any input ends a txn that enters, and withdraws it if it has no reply.
+        if let Some(id) = call.id.filter(|_| call.contender.is_entering()) {
+            site.machine(member).member.give_up(id);
+            site.wake(member);
+        }
         let effects = step_in_cluster(&mut call.contender, do_all_claim, input.clone());
         let (number, is_done) = (call.number, call.contender.is_done());
         site.tell(member, Fact::CallSteps { number, input: &input, effects: &effects, is_done, do_all_claim });
@@ -186,8 +192,9 @@ impl LockCalls {
             Request::Txn(txn) => {
                 let header = Some(member::header(0, by));
                 let proposal = InternalRaftRequest { header, txn: Some(txn.clone()), ..Default::default() };
+                let followed_ms = if call.contender.is_entering() { ATTEMPT_FOLLOWED_MS } else { 0 };
                 match at.auth().may_propose(by, &proposal) {
-                    Ok(()) => call.id = at.propose(proposal, expires),
+                    Ok(()) => call.id = at.propose(proposal, Instant(expires.0 + followed_ms)),
                     Err(error) => failure = (1, error),
                 }
                 if let Some(id) = call.id.filter(|_| call.contender.is_entering()) {
@@ -196,6 +203,7 @@ impl LockCalls {
                 }
             }
             Request::Range(_) => call.id = at.read(expires),
+            Request::Outcomes => {}
             Request::Watch { key, start_revision } => {
                 let create =
                     WatchCreateRequest { key: key.to_vec(), start_revision: *start_revision, ..Default::default() };
@@ -207,7 +215,18 @@ impl LockCalls {
         }
         self.open.insert(request, call);
         at_lock_call(site, member, failure.0, Step::Failed { request, message: failure.1.message().to_owned() });
+        self.report_outcomes(site, member);
         site.wake(member);
+    }
+
+    /// Answers the calls of this member that wait for outcomes, and have them.
+    fn report_outcomes(&self, site: &mut Site, member: u64) {
+        for (&request, call) in self.open.iter().filter(|(_, call)| call.member == member) {
+            let are_over = self.attempts.get(&(member, call.number)).is_none_or(Attempts::are_over);
+            if call.request == Request::Outcomes && are_over {
+                at_lock_call(site, member, 1, Step::Response { request, input: Box::new(Input::Outcomes) });
+            }
+        }
     }
 
     /// Takes each reply to a proposal, also a second one.
@@ -217,6 +236,7 @@ impl LockCalls {
             if let Ok(Response::Txn(TxnResponse { succeeded: true, header, .. })) = result {
                 site.tell(member, Fact::CallCreates { number, revision: revision_of(header) });
             }
+            self.report_outcomes(site, member);
         }
     }
 
@@ -248,8 +268,9 @@ impl LockCalls {
     }
 
     /// This member has installed a snapshot.
-    pub(super) fn skip_lock_entries(&mut self, member: u64) {
+    pub(super) fn skip_lock_entries(&mut self, site: &mut Site, member: u64) {
         self.attempts.range_mut((member, 0)..=(member, u64::MAX)).for_each(|(_, attempts)| attempts.skipped_entries());
+        self.report_outcomes(site, member);
     }
 
     /// The process of this member has ended, and its calls with it.

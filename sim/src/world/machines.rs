@@ -377,7 +377,7 @@ impl Simulation {
                 }
                 Event::Installed(index) => {
                     self.site.tell(id, Fact::Installed);
-                    self.lock_calls.skip_lock_entries(id);
+                    self.lock_calls.skip_lock_entries(&mut self.site, id);
                     self.site.machine(id).stored = index;
                     self.site.trace.line(now_us, format_args!("{id:x} Installed:{index}"));
                     v2::show_v2_tree(&mut self.site, id)?;

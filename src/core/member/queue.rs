@@ -15,12 +15,13 @@
 //!
 //! An etcd wins without a claim. Beside such a member, no call deletes the oldest key.
 //!
-//! A txn that enters may be applied after it has timed out. The member applies it like any other, so the call learns
-//! from its [`Attempts`] whether a key is its own. After an error, the call sends a txn without an effect through the
-//! log, and deletes the key that an attempt has created until then.
+//! A txn that enters may be applied after it has timed out, or after its client has left. The member applies it like
+//! any other, so the call withdraws it, waits for the outcomes of its [`Attempts`], and deletes the key that one has
+//! created. An attempt that has never left the member is lost at once, so calls during an outage leave nothing behind.
+//! If an outcome stays unknown although there is a leader, the call sends a txn without an effect through the log.
 //!
 //! A [`Contender`] is one call of `Lock` or `Campaign`. It has one [`Request`] in progress, which the caller makes on
-//! behalf of the client. A new request replaces the former one, whose responses are then ignored. The caller continues
+//! behalf of the client. A new request withdraws the former one, whose responses are then ignored. The caller continues
 //! until [`Contender::is_done`], also after the client has been answered or has disconnected.
 
 use std::collections::BTreeSet;
@@ -51,6 +52,10 @@ const PASSING: [EtcdError; 4] =
 
 /// Between two attempts to leave a queue, or to learn whether an attempt to enter it has succeeded.
 const LEAVE_PAUSE_MS: u64 = 1_000;
+
+/// The proposal of an attempt expires so long after its timeout. Consensus reports nothing about an expired proposal,
+/// and the call must learn that its withdrawn one is lost, also after an outage.
+pub const ATTEMPT_FOLLOWED_MS: u64 = 600_000;
 
 /// A contender's key in a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,6 +117,8 @@ pub enum Request {
         key: Bytes,
         start_revision: i64,
     },
+    /// Wait until [`Attempts::are_over`], for one request timeout at most.
+    Outcomes,
 }
 
 #[derive(Clone, Debug)]
@@ -119,6 +126,8 @@ pub enum Input {
     Txn(TxnResponse),
     Range(RangeResponse),
     Watched(WatchResponse),
+    /// The response to [`Request::Outcomes`].
+    Outcomes,
     /// The request has failed with this message. `has_leader` says whether this member knows a leader.
     Failed {
         message: String,
@@ -164,7 +173,9 @@ enum State {
     Watching,
     /// The read of the contender's own key.
     Checking,
-    /// The txn without an effect that follows the attempts to enter. The client no longer waits.
+    /// The wait for the outcomes of the attempts to enter. The client no longer waits.
+    Withdrawing,
+    /// The txn without an effect that follows attempts with an unknown outcome.
     Settling,
     /// The txn that deletes the key. The client receives `error` afterwards.
     Leaving {
@@ -269,6 +280,11 @@ impl Attempts {
         self.open.contains(&id)
     }
 
+    /// Whether a further wait would tell nothing: all have their replies, or a reply may never come.
+    pub fn are_over(&self) -> bool {
+        self.open.is_empty() || self.is_hidden
+    }
+
     fn may_have_key(&self) -> bool {
         !self.open.is_empty() || self.created.is_some() || self.is_hidden
     }
@@ -326,6 +342,7 @@ impl Contender {
             (State::Looking, Input::Range(response)) => self.looked(&response),
             (State::Watching, Input::Watched(response)) => self.watched(&response),
             (State::Checking, Input::Range(own)) => self.checked(&own),
+            (State::Withdrawing, Input::Outcomes) => self.follow_attempts(false),
             (State::Settling, Input::Txn(response)) => {
                 self.clean_up(first_pair(response.responses.first()).map(|found| found.create_revision))
             }
@@ -343,17 +360,25 @@ impl Contender {
         let is_unchanged = first_pair(response.responses.first()).is_some_and(|kv| kv.mod_revision == self.revision);
         let has_created = response.succeeded || is_unchanged && self.attempts.created == Some(self.revision);
         self.written = has_created.then_some(self.revision);
-        match (has_created, self.is_canceled) {
-            (false, true) => self.clean_up(Some(self.revision)),
-            (true, true) => self.leave(None),
-            (false, false) => self.claim(false),
-            (true, false) if self.goal == Goal::Lock && self.is_oldest(response) => self.win(self.header),
-            (true, false) => self.look(),
+        match has_created {
+            false => self.claim(false),
+            true if self.goal == Goal::Lock && self.is_oldest(response) => self.win(self.header),
+            true => self.look(),
         }
     }
 
-    fn settle(&mut self) -> Effects {
-        self.request(State::Settling, Request::Txn(self.place.settle()))
+    fn withdraw(&mut self) -> Effects {
+        self.is_canceled = true;
+        self.request(State::Withdrawing, Request::Outcomes)
+    }
+
+    /// Goes on after a withdrawal. `is_overdue` says that an open attempt has had its time under a leader.
+    fn follow_attempts(&mut self, is_overdue: bool) -> Effects {
+        match self.attempts.open.is_empty() {
+            true if !self.attempts.is_hidden => self.clean_up(self.attempts.created),
+            false if !self.attempts.is_hidden && !is_overdue => self.withdraw(),
+            _ => self.request(State::Settling, Request::Txn(self.place.settle())),
+        }
     }
 
     /// `found` is the create revision of the key. If another call has created it, that call may wait or hold with it.
@@ -434,16 +459,16 @@ impl Contender {
         let is_busy = has_leader && message == EtcdError::Timeout.message();
         let may_pass = PASSING.iter().any(|error| error.message() == message);
         match &mut self.state {
-            State::Entering if is_busy && !self.is_canceled => self.enter(),
+            State::Entering if is_busy => self.enter(),
             &mut State::Claiming { has_waited } if is_busy && !self.is_canceled => self.claim(has_waited),
             State::Looking if is_busy => self.look(),
             State::Checking if is_busy => self.check(),
             // The client is told at once, but only a response can tell which key must go.
             State::Entering if self.attempts.may_have_key() => {
-                let was_canceled = std::mem::replace(&mut self.is_canceled, true);
-                Effects { answer: (!was_canceled).then_some(Err(message)), ..self.settle() }
+                Effects { answer: Some(Err(message)), ..self.withdraw() }
             }
-            State::Settling if may_pass && self.attempts.may_have_key() => self.settle(),
+            State::Withdrawing => self.follow_attempts(has_leader),
+            State::Settling if may_pass => self.follow_attempts(has_leader),
             State::Settling => self.clean_up(self.attempts.created),
             State::Entering => self.end(Some(Err(message))),
             State::Claiming { .. } if self.is_canceled => self.leave(None),
@@ -462,14 +487,15 @@ impl Contender {
 
     fn canceled(&mut self) -> Effects {
         match &mut self.state {
+            State::Entering => return self.withdraw(),
             // Only the response tells which key this call may delete.
-            State::Entering | State::Claiming { .. } => self.is_canceled = true,
+            State::Claiming { .. } => self.is_canceled = true,
             State::Looking | State::Watching | State::Checking => {
                 sometimes!("canceled contender leaves its queue");
                 return self.leave(None);
             }
             State::Leaving { error } => *error = None,
-            State::Settling | State::Done => {}
+            State::Withdrawing | State::Settling | State::Done => {}
         }
         Effects::default()
     }

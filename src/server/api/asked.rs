@@ -94,7 +94,9 @@ impl<'a> Asked<'a> {
         command: Option<Command<'_>>,
     ) -> Asked<'a> {
         let Demand { first_key, puts, put_bytes, accesses } = Demand::of(command);
-        let first_key = first_key.cloned();
+        // The key is a slice of the whole message, which is not needed once the request is encoded.
+        let first_key =
+            first_key.map(|key| if put_bytes > SMALL_BYTES { Bytes::copy_from_slice(key) } else { key.clone() });
         let began = Instant::now();
         // A lock that has entered its queue must be able to wait in it, and to leave it.
         let is_patient = !puts && source.caller().is_some();

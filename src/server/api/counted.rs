@@ -1,12 +1,12 @@
 //! Middleware for all gRPC calls. Counts the calls, their messages, bytes, results and durations; charges the
-//! memory of unfinished messages to the client's connection; and applies [`gzip`].
+//! memory of requests to the client's connection; and applies [`gzip`].
 //!
 //! The counting code does not decode messages: it reads only the five-byte header of each message. Calls of the
 //! JSON gateway pass through this middleware as well.
 
 use std::borrow::Cow;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,7 @@ use tonic::{Code, Status};
 
 use super::gzip;
 use crate::auth::caller::Caller;
-use crate::connection::limits::{Account, exhausted};
+use crate::connection::limits::{Account, RequestMemory, exhausted};
 use crate::telemetry::Telemetry;
 use crate::telemetry::metrics::calls::{Calls, MethodId, MethodMetrics};
 use crate::telemetry::slow::{Outcome, Sizes};
@@ -65,7 +65,10 @@ pub(super) async fn counted<F: Future<Output = Response>>(
             return refusal.into_http();
         }
     };
-    let held = account.clone().map(|of| MessageMemory { of, bytes: 0, is_partial: false, idle: None });
+    // A service drops the body when it has the message, but keeps the message until it answers.
+    let until_answered = call.of().is_unary().then(Arc::default);
+    let whole = until_answered.clone();
+    let held = account.clone().map(|of| MessageMemory { of, bytes: 0, is_partial: false, idle: None, whole });
     let side = Side::Request(telemetry.clone(), method);
     let mut body =
         Body::new(Counted { body: std::mem::take(request.body_mut()), messages: Messages::default(), side, held });
@@ -249,6 +252,8 @@ struct MessageMemory {
     /// Whether a message is incomplete.
     is_partial: bool,
     idle: Option<Pin<Box<Sleep>>>,
+    /// Takes the charge for the complete message of a unary call, if that is large.
+    whole: Option<Arc<OnceLock<RequestMemory>>>,
 }
 
 /// A request fails if one of its messages is incomplete and no bytes arrive for this long.
@@ -267,6 +272,9 @@ impl MessageMemory {
             return Err(exhausted());
         }
         self.bytes = bytes;
+        if let Some(whole) = self.whole.take_if(|_| longest > KEPT_BYTES) {
+            let _ = whole.set(self.of.hold_request(longest).ok_or_else(exhausted)?);
+        }
         Ok(())
     }
 

@@ -7,22 +7,24 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::ops::revision_of;
 use lockstep_core::member::queue::{Goal, NOT_LEADER, Place, leave, oldest, prefix_of, proclaim};
 use lockstep_core::mvcc::read::prefix_end;
-use lockstep_proto::etcdserverpb::ResponseHeader;
+use lockstep_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use lockstep_proto::mvccpb::event::EventType;
 use lockstep_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
     ResignRequest, ResignResponse, election_server,
 };
+use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::queue::{Answers, Queues, Session, without_code};
-use super::status;
+use super::{status, too_many_requests, unsized_answer};
+use crate::auth::caller::Source;
+use crate::connection::limits::WatchMemory;
 
-/// Number of answers that are buffered for an observer. If the buffer is full, the next answer waits until the
-/// observer has read one.
-const OBSERVER_ANSWERS: usize = 16;
+/// An answer that waits for its observer, with its memory.
+type Waiting = Result<(LeaderResponse, Option<WatchMemory>), Status>;
 
 pub(super) struct Election {
     pub queues: Queues,
@@ -49,7 +51,8 @@ impl election_server::Election for Election {
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
         let session = self.queues.admit(&request).await?;
-        let prefix = prefix_of(&request.into_inner().name);
+        let _turn = unsized_answer(&self.queues.node, request.account()).await.map_err(without_code)?;
+        let prefix = prefix_of(&request.get_ref().name);
         let response = session.get(oldest(&prefix)).await.map_err(without_code)?;
         match response.kvs.into_iter().next() {
             Some(kv) => Ok(Response::new(LeaderResponse { header: response.header, kv: Some(kv) })),
@@ -62,14 +65,15 @@ impl election_server::Election for Election {
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
         let session = self.queues.admit(&request).await?;
         let prefix = prefix_of(&request.into_inner().name);
-        let (answers, receiver) = mpsc::channel(OBSERVER_ANSWERS);
+        // Further answers wait as the events of a watch.
+        let (answers, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
             tokio::select! {
                 Err(why) = observe(&session, prefix, &answers) => drop(answers.send(Err(without_code(why))).await),
                 () = answers.closed() => {}
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver).map(|waiting| Ok(waiting?.0)))))
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
@@ -90,12 +94,11 @@ async fn run_for_leader(session: &Session, request: CampaignRequest) -> Result<C
 }
 
 /// Sends an answer for each new leader, and for each new value that a leader proclaims.
-async fn observe(
-    session: &Session,
-    prefix: Bytes,
-    answers: &mpsc::Sender<Result<LeaderResponse, Status>>,
-) -> Result<(), Status> {
-    let stopped = || status(EtcdError::Stopped);
+async fn observe(session: &Session, prefix: Bytes, answers: &mpsc::Sender<Waiting>) -> Result<(), Status> {
+    let send = async |answer: LeaderResponse| {
+        let memory = session.charge(answer.encoded_len())?;
+        answers.send(Ok((answer, memory))).await.map_err(|_| Status::cancelled("the observer has left"))
+    };
     let _counted = session.count_watch(&prefix)?;
     loop {
         let response = session.get(oldest(&prefix)).await?;
@@ -106,10 +109,7 @@ async fn observe(
                 let watched = session.watch(prefix.clone(), prefix_end(&prefix), from)?;
                 let mut watched = std::pin::pin!(watched);
                 loop {
-                    let response = watched.next().await.transpose()?.ok_or_else(stopped)?;
-                    if response.canceled {
-                        return Err(status(EtcdError::Compacted));
-                    }
+                    let response = unless_ended(watched.next().await)?;
                     let put = response.events.into_iter().find(|event| event.r#type() == EventType::Put);
                     if let Some(kv) = put.and_then(|event| event.kv) {
                         let header =
@@ -121,24 +121,24 @@ async fn observe(
         };
         let watched = session.watch(leader.key.clone(), Bytes::new(), revision_of(&header) + 1)?;
         let mut watched = std::pin::pin!(watched);
-        if answers.send(Ok(LeaderResponse { header, kv: Some(leader) })).await.is_err() {
-            return Ok(());
-        }
+        send(LeaderResponse { header, kv: Some(leader) }).await?;
         'leading: loop {
-            let response = watched.next().await.transpose()?.ok_or_else(stopped)?;
-            if response.canceled {
-                return Err(status(EtcdError::Compacted));
-            }
+            let response = unless_ended(watched.next().await)?;
             for event in response.events {
                 if event.r#type() == EventType::Delete {
                     break 'leading;
                 }
-                let answer = LeaderResponse { header: response.header, kv: event.kv };
-                if answers.send(Ok(answer)).await.is_err() {
-                    return Ok(());
-                }
+                send(LeaderResponse { header: response.header, kv: event.kv }).await?;
             }
         }
+    }
+}
+
+fn unless_ended(response: Option<Result<WatchResponse, Status>>) -> Result<WatchResponse, Status> {
+    match response.ok_or(EtcdError::Stopped)?? {
+        refusal if refusal.cancel_reason == EtcdError::TooManyRequests.message() => Err(too_many_requests()),
+        end if end.canceled => Err(status(EtcdError::Compacted)),
+        response => Ok(response),
     }
 }
 

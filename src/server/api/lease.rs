@@ -15,7 +15,7 @@ use super::asked::Asked;
 use super::kv::unexpected;
 use super::lease_forwarder::Forwarder;
 use super::lease_rights::permit_lease;
-use super::{keep_alive, status};
+use super::{keep_alive, status, unsized_answer};
 use crate::auth::caller::{Caller, Source};
 use crate::node::Node;
 use crate::peer::{LeaseClient, Transport};
@@ -126,6 +126,7 @@ impl lease_server::Lease for Lease {
         if request.keys {
             permit_lease(&self.node, &caller, account, &request, request.id, Access::Read).await?;
         }
+        let _turn = unsized_answer(&self.node, account.filter(|_| request.keys)).await?;
         let found = self.forwarder().time_to_live(request).await.map_err(status)?;
         let mut response =
             found.unwrap_or(pb::LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() });
@@ -140,6 +141,7 @@ impl lease_server::Lease for Lease {
 
     async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Answer<pb::LeaseLeasesResponse> {
         let caller = self.admit_reader(&request).await?;
+        let _turn = unsized_answer(&self.node, request.account()).await?;
         let node = self.node.clone();
         // The list is made on the blocking pool, because there may be a million leases.
         let ids = run_blocking(move || node.leases.list()).await;

@@ -27,7 +27,7 @@ mod reader;
 pub mod snapshot;
 mod stream_codec;
 mod tenancy;
-pub mod watch;
+pub(crate) mod watch;
 mod watch_body;
 mod watch_load;
 mod watch_rights;
@@ -47,11 +47,13 @@ use lockstep_proto::health::health_server::HealthServer;
 use lockstep_proto::locksteppb::tenancy_server::TenancyServer;
 use lockstep_proto::v3electionpb::election_server::ElectionServer;
 use lockstep_proto::v3lockpb::lock_server::LockServer;
+use tokio::sync::SemaphorePermit;
 use tonic::{Code, Status};
 
 pub(crate) use self::budget::Permit;
 use crate::cluster::reconfigure::Reconfigure;
 use crate::connection::direct::Direct;
+use crate::connection::limits::Account;
 use crate::node::Node;
 use crate::peer::LeaseClient;
 use crate::telemetry::process::METRICS;
@@ -68,6 +70,12 @@ pub(crate) fn max_message_bytes(node: &Node) -> usize {
 /// The error for a request that would exceed a limit on concurrent work.
 pub(crate) fn too_many_requests() -> Status {
     status(EtcdError::TooManyRequests)
+}
+
+/// See [`Account::unsized_answer`]. A request that does not come from a client needs no turn.
+async fn unsized_answer<'a>(node: &Node, account: Option<&'a Account>) -> Result<Option<SemaphorePermit<'a>>, Status> {
+    let Some(account) = account else { return Ok(None) };
+    account.unsized_answer(node.request_timeout).await.map(Some)
 }
 
 /// The services for the client listeners.

@@ -15,24 +15,28 @@ use lockstep_proto::etcdserverpb::kv_server::Kv as _;
 use lockstep_proto::etcdserverpb::lease_server::Lease as _;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{self as pb, WatchCreateRequest, WatchRequest, WatchResponse};
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::{Code, Request, Status};
 
 use super::kv::Kv;
 use super::lease::Lease;
+use super::too_many_requests;
 use super::watch::WatchStream;
 use super::watch_load::TenantWatches;
 use crate::auth::caller::Caller;
 use crate::auth::users::Proof;
-use crate::connection::limits::Account;
+use crate::connection::limits::{Account, WatchMemory};
 use crate::node::Node;
 use crate::node::registry::ATTEMPTS;
 use crate::telemetry::traces::calls;
 
 /// TTL of the lease that is granted if the request has no lease.
 const LEASE_TTL_S: i64 = 60;
+/// The memory of a contender or an observer, without its name and value.
+const CALL_BYTES: usize = 8 << 10;
+/// A call has its name in the request, the prefix, its key, the answer, and the key that it watches.
+const NAME_COPIES: usize = 6;
 
 /// The services that `Lock` and `Election` call.
 #[derive(Clone)]
@@ -55,10 +59,12 @@ pub(super) struct Session {
 struct Call {
     session: Session,
     contender: Contender,
-    attempts: Arc<Mutex<Attempts>>,
+    attempts: Arc<watch::Sender<Attempts>>,
     responses: BoxStream<'static, Input>,
     /// A stop ends the wait through this, and then waits until it is dropped.
     dismissal: watch::Receiver<bool>,
+    /// Stays charged during the clean-up, so the calls that outlive their clients have a limit.
+    _memory: Option<WatchMemory>,
 }
 
 /// Cancels a call when its client disconnects, and lets it clean up in a task of its own.
@@ -126,7 +132,7 @@ impl Session {
     ) -> Result<impl Stream<Item = Result<WatchResponse, Status>> + use<>, Status> {
         let create =
             WatchCreateRequest { key: key.into(), range_end: range_end.into(), start_revision, ..Default::default() };
-        self.open(create)
+        self.open(create, self.account.as_ref())
     }
 
     /// A watch for puts would be canceled again and again if the key's value is damaged.
@@ -136,66 +142,91 @@ impl Session {
         start_revision: i64,
     ) -> Result<impl Stream<Item = Result<WatchResponse, Status>> + use<>, Status> {
         let filters = vec![pb::watch_create_request::FilterType::Noput.into()];
-        self.open(WatchCreateRequest { key: key.into(), start_revision, filters, ..Default::default() })
+        self.open(WatchCreateRequest { key: key.into(), start_revision, filters, ..Default::default() }, None)
     }
 
+    /// A contender's watch has no `account`: it must not be refused, and its events have no values.
     fn open(
         &self,
         create: WatchCreateRequest,
+        account: Option<&Account>,
     ) -> Result<impl Stream<Item = Result<WatchResponse, Status>> + use<>, Status> {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let requests = futures_util::stream::iter([Ok(request)]);
         let (node, caller) = (self.queues.node.clone(), self.caller.clone());
         let frames = WatchStream::open(node, caller, Proof::Nothing, false, requests)?;
+        frames.charge_memory(account);
         Ok(frames.map(|frame| Ok(frame?.into_message())))
     }
 
-    /// Counts an observer of this prefix as a watch of its tenant, until the result is dropped.
-    pub(super) fn count_watch(&self, prefix: &Bytes) -> Result<TenantWatches, Status> {
+    /// Counts an observer of this prefix as a watch of its tenant and its connection, until the result is dropped.
+    pub(super) fn count_watch(&self, prefix: &Bytes) -> Result<(TenantWatches, Option<WatchMemory>), Status> {
         let (mut watches, create) =
             (TenantWatches::default(), WatchCreateRequest { key: prefix.to_vec(), ..Default::default() });
-        let admitted = watches.begin(&self.queues.node, &self.caller, self.account.as_ref(), &create);
-        admitted.map(|_| watches).ok_or_else(super::too_many_requests)
+        watches.begin(&self.queues.node, &self.caller, self.account.as_ref(), &create).ok_or_else(too_many_requests)?;
+        Ok((watches, self.charge(call_bytes(prefix))?))
+    }
+
+    /// Counts memory of a call among the watches of its connection, until the result is dropped.
+    pub(super) fn charge(&self, bytes: usize) -> Result<Option<WatchMemory>, Status> {
+        self.account.as_ref().map(|account| account.hold_call(bytes).ok_or_else(too_many_requests)).transpose()
     }
 
     /// Enters a queue, and waits until the caller holds the lock or leads.
     pub(super) async fn contend(&self, place: Place, goal: Goal, has_own_lease: bool) -> Result<Won, Status> {
+        let value_bytes = if let Goal::Lead(value) = &goal { value.len() } else { 0 };
+        let memory = self.charge(call_bytes(&place.prefix) + value_bytes)?;
         let begin = if has_own_lease { queue::begin_with_own_lease } else { Contender::begin };
         let (contender, request) = begin(place, goal);
         let mut guard = CancelOnDrop { call: None, runtime: Handle::current() };
-        let (attempts, dismissal) = (Arc::default(), self.queues.node.lifecycle.watch_dismissal());
-        let responses = self.enter(request, &attempts);
-        let call = guard.call.insert(Call { session: self.clone(), contender, attempts, responses, dismissal });
+        let call = guard.call.insert(Call {
+            session: self.clone(),
+            contender,
+            attempts: Arc::new(watch::Sender::new(Attempts::default())),
+            responses: stream::empty().boxed(),
+            dismissal: self.queues.node.lifecycle.watch_dismissal(),
+            _memory: memory,
+        });
+        call.responses = call.send(request);
         loop {
             if let Some(answer) = call.advance().await {
                 return answer.map_err(Status::unknown);
             }
         }
     }
-
-    fn enter(&self, request: queue::Request, attempts: &Arc<Mutex<Attempts>>) -> BoxStream<'static, Input> {
-        let (mut responses, attempts) = (self.send(request), attempts.clone());
-        stream::poll_fn(move |context| ATTEMPTS.sync_scope(attempts.clone(), || responses.poll_next_unpin(context)))
-            .boxed()
-    }
-
-    fn send(&self, request: queue::Request) -> BoxStream<'static, Input> {
-        let session = self.clone();
-        let responses = match request {
-            queue::Request::Txn(txn) => once(async move { session.txn(txn).await.map(Input::Txn) }),
-            queue::Request::Range(range) => once(async move { session.get(range).await.map(Input::Range) }),
-            queue::Request::Watch { key, start_revision } => match self.watch_deletion(key, start_revision) {
-                Ok(watched) => watched.map(|response| response.map(Input::Watched)).boxed(),
-                Err(why) => stream::iter([Err(why)]).boxed(),
-            },
-        };
-        let node = self.queues.node.clone();
-        let failed = move |why: Status| failure(&node, why.message());
-        responses.map(move |response| response.unwrap_or_else(&failed)).boxed()
-    }
 }
 
 impl Call {
+    /// Makes a request of the contender. Dropping the responses withdraws it.
+    fn send(&self, request: queue::Request) -> BoxStream<'static, Input> {
+        let session = self.session.clone();
+        let node = session.queues.node.clone();
+        let responses = match request {
+            queue::Request::Txn(txn) if self.contender.is_entering() => {
+                once(ATTEMPTS.scope(self.attempts.clone(), async move { session.txn(txn).await.map(Input::Txn) }))
+            }
+            queue::Request::Txn(txn) => once(async move { session.txn(txn).await.map(Input::Txn) }),
+            queue::Request::Range(range) => once(async move { session.get(range).await.map(Input::Range) }),
+            queue::Request::Watch { key, start_revision } => {
+                let mut dismissal = self.dismissal.clone();
+                let dismissed = async move { drop(dismissal.wait_for(|is_due| *is_due).await) };
+                match session.watch_deletion(key, start_revision) {
+                    Ok(watched) => watched.map(|response| response.map(Input::Watched)).take_until(dismissed).boxed(),
+                    Err(why) => stream::iter([Err(why)]).boxed(),
+                }
+            }
+            queue::Request::Outcomes => {
+                let (mut attempts, limit) = (self.attempts.subscribe(), node.request_timeout);
+                once(async move {
+                    let over = attempts.wait_for(Attempts::are_over).map(|_| Input::Outcomes);
+                    tokio::time::timeout(limit, over).await.map_err(|_| EtcdError::Timeout.into())
+                })
+            }
+        };
+        let failed = move |why: Status| failure(&node, why.message());
+        responses.map(move |response| response.unwrap_or_else(&failed)).boxed()
+    }
+
     /// Waits for the next response. Returns the answer for the client if there is one now.
     async fn advance(&mut self) -> Option<Result<Won, String>> {
         let input = self.responses.next().await;
@@ -205,7 +236,7 @@ impl Call {
     }
 
     fn step(&mut self, input: Input) -> Option<Result<Won, String>> {
-        self.contender.learn(&self.attempts.lock());
+        self.contender.learn(&self.attempts.borrow());
         let do_all_claim = Generation::ClaimedKeys.is_known_to_all(&self.session.queues.node.membership());
         let effects = queue::step_in_cluster(&mut self.contender, do_all_claim, input);
         if let txn @ Some(_) = effects.fallback {
@@ -213,18 +244,10 @@ impl Call {
         }
         match effects.request {
             Some(request) if effects.pause_ms > 0 => {
-                let (pause, responses) = (Duration::from_millis(effects.pause_ms), self.session.send(request));
+                let (pause, responses) = (Duration::from_millis(effects.pause_ms), self.send(request));
                 self.responses = stream::once(tokio::time::sleep(pause).map(|()| responses)).flatten().boxed();
             }
-            Some(request @ queue::Request::Watch { .. }) => {
-                let mut dismissal = self.dismissal.clone();
-                let dismissed = async move { drop(dismissal.wait_for(|is_due| *is_due).await) };
-                self.responses = self.session.send(request).take_until(dismissed).boxed();
-            }
-            Some(request) if self.contender.is_entering() => {
-                self.responses = self.session.enter(request, &self.attempts)
-            }
-            Some(request) => self.responses = self.session.send(request),
+            Some(request) => self.responses = self.send(request),
             None => {}
         }
         effects.answer
@@ -241,6 +264,10 @@ impl Drop for CancelOnDrop {
             }
         });
     }
+}
+
+fn call_bytes(prefix: &[u8]) -> usize {
+    CALL_BYTES + NAME_COPIES * prefix.len()
 }
 
 /// The response to one request, which stays in the trace of its call if another task finishes it.

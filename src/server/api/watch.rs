@@ -66,60 +66,10 @@ pub(crate) struct WatchStream<S> {
     is_over: bool,
     /// Whether the consumer reads the events of very large revisions itself, piece by piece.
     takes_unread: bool,
-    watches: WatchMemory,
+    /// That of the client's connection. In-process callers have none.
+    account: Option<Account>,
     rights: Rights,
     of_tenants: TenantWatches,
-}
-
-/// The memory of a stream's watches, which is charged to the connection's account. In-process callers have no
-/// account.
-#[derive(Default)]
-pub struct WatchMemory {
-    account: Option<Account>,
-    count: usize,
-    bytes: usize,
-}
-
-/// Memory of a watch, in addition to its key.
-const WATCH_BYTES: usize = 400;
-
-impl WatchMemory {
-    pub fn new(account: Option<Account>) -> WatchMemory {
-        WatchMemory { account, ..WatchMemory::default() }
-    }
-
-    /// If `request` creates a watch, charges the memory of that watch. Returns `false` if the connection may not
-    /// hold so much memory.
-    pub fn begin(&mut self, request: &WatchRequest) -> bool {
-        let (Some(account), Some(RequestUnion::CreateRequest(create))) = (&self.account, &request.request_union) else {
-            return true;
-        };
-        let bytes = WATCH_BYTES + create.key.len() + create.range_end.len();
-        if !account.watch(bytes) {
-            return false;
-        }
-        self.count += 1;
-        self.bytes += bytes;
-        true
-    }
-
-    /// Releases the average size of a watch, because the key of the watch that has ended is not known here.
-    pub fn end(&mut self) {
-        if let (Some(account), 1..) = (&self.account, self.count) {
-            let bytes = self.bytes / self.count;
-            account.unwatch(bytes);
-            self.count -= 1;
-            self.bytes -= bytes;
-        }
-    }
-}
-
-impl Drop for WatchMemory {
-    fn drop(&mut self) {
-        if let Some(account) = &self.account {
-            account.unwatch(self.bytes);
-        }
-    }
 }
 
 impl<S> WatchStream<S> {
@@ -145,23 +95,28 @@ impl<S> WatchStream<S> {
             is_over: false,
             takes_unread: false,
             of_tenants: TenantWatches::default(),
-            watches: WatchMemory::default(),
+            account: None,
         })
     }
 
     /// Charges the memory of the watches and of their events to a client's connection.
+    pub(super) fn charge_memory(&self, account: Option<&Account>) {
+        if let Some(account) = account {
+            self.watching.set_account(self.id, self.rights.caller.clone(), account.clone());
+        }
+    }
+
+    /// The same for a client's own stream, whose watches also count for its tenant.
     pub(crate) fn charged_to(mut self, account: Option<Account>) -> WatchStream<S> {
-        account
-            .iter()
-            .for_each(|account| self.watching.set_account(self.id, self.rights.caller.clone(), account.clone()));
-        self.watches = WatchMemory::new(account);
+        self.charge_memory(account.as_ref());
+        self.account = account;
         self
     }
 
     /// Finds as whom a new watch takes turns. Returns `false` if its tenant has too many.
     fn begin_turns(&mut self, request: &WatchRequest) -> bool {
         let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return true };
-        let flow = self.of_tenants.begin(&self.node, &self.rights.caller, self.watches.account.as_ref(), create);
+        let flow = self.of_tenants.begin(&self.node, &self.rights.caller, self.account.as_ref(), create);
         flow.inspect(|flow| self.watching.set_caller(self.id, flow.id)).is_some()
     }
 
@@ -178,15 +133,6 @@ impl<S> WatchStream<S> {
         self.taken += response.charge;
         self.rights.follow(&response);
         self.of_tenants.follow(&response);
-        let is_over = match &response.what {
-            // A watch that was refused for its memory was never charged.
-            What::Refused(error) => *error != EtcdError::TooManyRequests,
-            What::Canceled | What::Compacted(_) | What::Lost(_) => true,
-            What::Created | What::Progress | What::Events { .. } => false,
-        };
-        if is_over {
-            self.watches.end();
-        }
         let (cluster_id, member_id) = (self.node.cluster_id, self.node.member_id);
         let raft_term = self.node.applied_term();
         Ok(Frame { header: ResponseHeader { cluster_id, member_id, revision: response.revision, raft_term }, response })
@@ -202,11 +148,9 @@ impl<S: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<S> {
             Poll::Ready(Some(request)) => {
                 let request = request.map_err(super::as_grpc_go)?;
                 let has_room = self.begin_turns(&request);
-                match self.rights.permit(&self.node, self.watches.account.as_ref(), &request) {
+                match self.rights.permit(&self.node, self.account.as_ref(), &request) {
                     Err(refusal) => self.watching.refuse(&self.node, self.id, refusal),
-                    Ok(()) if has_room && self.watches.begin(&request) => {
-                        self.watching.request(&self.node, self.id, request)
-                    }
+                    Ok(()) if has_room => self.watching.request(&self.node, self.id, request),
                     Ok(()) => self.watching.refuse(&self.node, self.id, EtcdError::TooManyRequests),
                 }
                 Ok(true)
@@ -220,7 +164,7 @@ impl<S: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<S> {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame, Status>> {
-        self.rights.check(&self.node, self.watches.account.as_ref())?;
+        self.rights.check(&self.node, self.account.as_ref())?;
         loop {
             if self.in_a_row >= RESPONSES_IN_A_ROW {
                 self.poll_request(cx)?;
@@ -233,17 +177,17 @@ impl<S: Stream<Item = Result<WatchRequest, Status>> + Unpin> WatchStream<S> {
             match self.watching.take(self.id, taken, &mut self.ready, cx.waker()) {
                 Taken::Some => {
                     // These responses may be newer than the last check.
-                    self.rights.check(&self.node, self.watches.account.as_ref())?;
+                    self.rights.check(&self.node, self.account.as_ref())?;
                     watch_load::count(
                         &self.node.telemetry.load,
-                        self.rights.caller.who(self.watches.account.as_ref()),
+                        self.rights.caller.who(self.account.as_ref()),
                         &self.ready,
                     );
                 }
                 Taken::Nothing if self.poll_request(cx)? => {}
                 Taken::Nothing => {
                     // A change between the first check and this call did not find a waker yet.
-                    self.rights.check(&self.node, self.watches.account.as_ref())?;
+                    self.rights.check(&self.node, self.account.as_ref())?;
                     return Poll::Pending;
                 }
                 Taken::End(error) => return Poll::Ready(Err(status(error))),

@@ -11,7 +11,8 @@
 //! * A request counts as open until its client has read the response.
 //! * A response with a single key counts only if its connection has more than 64 open requests.
 //! * A header counts three times its length, because of the buffers that it occupies.
-//! * A watch counts as 400 bytes plus its key. Existing watches continue when the limit is reached.
+//! * A watch counts with its keys and its places in the indexes. Existing watches continue when the limit is reached.
+//! * A call of `Lock`, `Campaign` or `Observe` counts among the watches, until it has left its queue.
 //! * Each answered request lowers the count of canceled requests by one.
 
 use std::fmt;
@@ -30,7 +31,8 @@ use hyper::body::{Frame, SizeHint};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::Flow;
 use lockstep_core::member::watch;
-use tokio::time::{Instant, Sleep};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, Sleep, timeout};
 use tonic::Status;
 use tower::BoxError;
 
@@ -46,11 +48,15 @@ pub(crate) const CONNECTION_STREAMS: u32 = 20_000;
 /// The limit of received bytes for one connection. It is enough for the largest request that the log accepts, and for
 /// the request's headers.
 const CONNECTION_RECEIVED_BYTES: usize = 96 << 20;
+/// Kubernetes has at most 200 writes in flight by default, of at most 1.5 MiB each.
+const CONNECTION_PENDING_BYTES: usize = 512 << 20;
 const CONNECTION_UNREAD_BYTES: usize = 64 << 20;
 /// The rows of long answers that are read before the client takes them.
 const CONNECTION_BUFFERED_BYTES: u64 = 64 << 20;
 const CONNECTION_QUEUED_BYTES: usize = 64 << 20;
 const CONNECTION_WATCHED_BYTES: usize = 256 << 20;
+/// The answers of unknown size that one connection has in the making.
+const CONNECTION_UNSIZED_ANSWERS: usize = 16;
 
 /// Headers of up to this size are not charged. They need no limit, because the stream itself occupies more memory.
 const FREE_BYTES: usize = 4 << 10;
@@ -81,10 +87,12 @@ struct Usage {
     max_streams: usize,
     streams: AtomicUsize,
     received: AtomicUsize,
+    pending: AtomicUsize,
     unread: AtomicUsize,
     queued: AtomicUsize,
     watched: AtomicUsize,
     buffered: Turns,
+    unsized_answers: Semaphore,
 }
 
 impl Drop for Usage {
@@ -117,10 +125,12 @@ impl Account {
             max_streams,
             streams: zero(),
             received: zero(),
+            pending: zero(),
             unread: zero(),
             queued: zero(),
             watched: zero(),
             buffered: Turns::new(CONNECTION_BUFFERED_BYTES),
+            unsized_answers: Semaphore::new(CONNECTION_UNSIZED_ANSWERS),
         }))
     }
 
@@ -236,6 +246,12 @@ impl Account {
         self.0.limits.received.release(&self.0.received, bytes);
     }
 
+    /// Charges a complete request until the result is dropped. `None` if it exceeds a limit.
+    pub(crate) fn hold_request(&self, bytes: usize) -> Option<RequestMemory> {
+        let fits = self.0.limits.pending.take(&self.0.pending, CONNECTION_PENDING_BYTES, bytes);
+        fits.then(|| RequestMemory { bytes, of: self.clone() })
+    }
+
     /// Charges the memory of a watch. Returns `false` if it exceeds a limit.
     pub fn watch(&self, bytes: usize) -> bool {
         self.0.limits.watched.take(&self.0.watched, CONNECTION_WATCHED_BYTES, bytes)
@@ -243,6 +259,17 @@ impl Account {
 
     pub(crate) fn unwatch(&self, bytes: usize) {
         self.0.limits.watched.release(&self.0.watched, bytes);
+    }
+
+    /// Like [`Account::watch`], until the result is dropped.
+    pub fn hold_watch(&self, bytes: usize) -> Option<WatchMemory> {
+        self.watch(bytes).then(|| WatchMemory { bytes, of: self.clone() })
+    }
+
+    /// The same for a call that may outlive its connection. It has no guaranteed amount, because a client that connects
+    /// again and again would get that each time.
+    pub(crate) fn hold_call(&self, bytes: usize) -> Option<WatchMemory> {
+        self.hold_watch(bytes).filter(|_| !self.0.limits.watched.is_exhausted())
     }
 
     /// Waits until the client has read so much of its responses that the next one may be produced.
@@ -259,6 +286,19 @@ impl Account {
         }
         self.0.limits.unread.add(&self.0.unread, bytes);
         Expected { bytes, of: self.clone() }
+    }
+
+    /// Waits for the turn to make an answer that may be long, and is charged only when it exists. Otherwise thousands
+    /// would begin before the first is charged. `limit` applies while the client reads, but other answers take long.
+    pub(crate) async fn unsized_answer(&self, limit: Duration) -> Result<SemaphorePermit<'_>, Status> {
+        loop {
+            self.wait_until_drained().await;
+            let turn = timeout(limit, self.0.unsized_answers.acquire()).await;
+            let turn = turn.ok().and_then(Result::ok).ok_or(EtcdError::Timeout)?;
+            if self.is_drained() {
+                return Ok(turn);
+            }
+        }
     }
 
     pub(crate) fn is_drained(&self) -> bool {
@@ -300,6 +340,39 @@ impl watch::Account for Account {
 
     fn release(&self, bytes: usize) {
         self.0.limits.queued.release(&self.0.queued, bytes);
+    }
+
+    fn watch(&self, bytes: usize) -> bool {
+        Account::watch(self, bytes)
+    }
+
+    fn unwatch(&self, bytes: usize) {
+        Account::unwatch(self, bytes);
+    }
+}
+
+/// The charge for a request that waits for its answer.
+pub(crate) struct RequestMemory {
+    bytes: usize,
+    of: Account,
+}
+
+impl Drop for RequestMemory {
+    fn drop(&mut self) {
+        self.of.0.limits.pending.release(&self.of.0.pending, self.bytes);
+    }
+}
+
+/// Memory that counts among the watches of a connection, until this value is dropped.
+#[derive(Debug)]
+pub struct WatchMemory {
+    bytes: usize,
+    of: Account,
+}
+
+impl Drop for WatchMemory {
+    fn drop(&mut self) {
+        self.of.unwatch(self.bytes);
     }
 }
 

@@ -14,6 +14,8 @@ pub struct Limits {
     pub(super) streams: Pool,
     /// Bytes of large headers and of unfinished messages.
     pub(super) received: Pool,
+    /// Bytes of large requests that are complete, and have no answer yet.
+    pub(super) pending: Pool,
     /// Bytes of responses that clients have not read yet.
     pub(super) unread: Pool,
     /// Bytes of memory of the events that wait on watch streams.
@@ -42,6 +44,7 @@ impl Default for Limits {
         Limits {
             streams: pool(100_000, 8),
             received: pool(512 << 20, 64 << 10),
+            pending: pool(1 << 30, 64 << 10),
             unread: pool(512 << 20, 64 << 10),
             queued: pool(256 << 20, 64 << 10),
             watched: pool(1 << 30, 64 << 10),
@@ -77,6 +80,11 @@ impl Limits {
 impl Pool {
     pub(super) fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
+    }
+
+    /// Whether the fair shares are used up, too.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.held() > 2 * self.limit
     }
 
     /// Whether a connection may hold `own` while all connections together hold `held`. Above the total limit, each

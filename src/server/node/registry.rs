@@ -21,12 +21,12 @@ use lockstep_core::member::apply::{self, Reply, Response};
 use lockstep_core::member::driver::ToConsensus;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::ids;
-use lockstep_core::member::queue::Attempts;
+use lockstep_core::member::queue::{ATTEMPT_FOLLOWED_MS, Attempts};
 use lockstep_core::member::raft::{Input, Proposal, ReadRequest};
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::{Clock, Instant};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::batch::Batch;
 use super::threads::{Mailbox, RealClock};
@@ -44,7 +44,7 @@ thread_local! {
 
 tokio::task_local! {
     /// Set while a call of `Lock` or `Campaign` enters its queue. It gets the replies to its proposals, even late ones.
-    pub(crate) static ATTEMPTS: Arc<Mutex<Attempts>>;
+    pub(crate) static ATTEMPTS: Arc<watch::Sender<Attempts>>;
 }
 
 /// The requests of one thread that wait for an answer from the member.
@@ -56,7 +56,7 @@ pub(crate) struct Registry {
     requests: Waiting<Response>,
     reads: Waiting<Granted>,
     /// The open proposals of each call that has set [`ATTEMPTS`].
-    followed: Mutex<HashMap<u64, Weak<Mutex<Attempts>>>>,
+    followed: Mutex<HashMap<u64, Weak<watch::Sender<Attempts>>>>,
     submitted: Batch<ToConsensus>,
     mailbox: Mailbox,
     clock: RealClock,
@@ -166,9 +166,10 @@ impl Registry {
     }
 
     /// Submits a proposal, and waits until it is applied or the time `until` has passed.
-    pub(crate) async fn propose(&self, id: u64, proposal: Proposal, until: Instant) -> Result<Response> {
+    pub(crate) async fn propose(&self, id: u64, mut proposal: Proposal, until: Instant) -> Result<Response> {
         let _ = ATTEMPTS.try_with(|attempts| {
-            attempts.lock().proposed(id);
+            attempts.send_modify(|attempts| attempts.proposed(id));
+            proposal.expires.0 += ATTEMPT_FOLLOWED_MS;
             self.followed.lock().insert(id, Arc::downgrade(attempts));
         });
         let mut wait = Wait::new(&self.requests, id, until);
@@ -256,12 +257,14 @@ impl Registry {
         let now = self.clock.now();
         expire(&mut self.requests.lock(), now);
         expire(&mut self.reads.lock(), now);
-        self.followed.lock().retain(|id, call| call.upgrade().is_some_and(|attempts| attempts.lock().is_open(*id)));
+        self.followed.lock().retain(|id, call| call.upgrade().is_some_and(|attempts| attempts.borrow().is_open(*id)));
     }
 
     /// The member has installed a snapshot in place of entries.
     pub(super) fn skipped_entries(&self) {
-        self.followed.lock().values().filter_map(Weak::upgrade).for_each(|attempts| attempts.lock().skipped_entries());
+        for attempts in self.followed.lock().values().filter_map(Weak::upgrade) {
+            attempts.send_modify(Attempts::skipped_entries);
+        }
     }
 
     fn submit(&self, message: ToConsensus) {
@@ -280,7 +283,7 @@ impl Registry {
                 let (mut waiting, followed) = (self.requests.lock(), self.followed.lock());
                 for reply in replies {
                     if let Some(attempts) = followed.get(&reply.id).and_then(Weak::upgrade) {
-                        attempts.lock().answered(reply.id, &reply.result);
+                        attempts.send_modify(|attempts| _ = attempts.answered(reply.id, &reply.result));
                     }
                     if let Some(entry) = waiting.remove(&reply.id) {
                         let _ = entry.sender.send(reply.result);

@@ -210,9 +210,10 @@ impl Watching {
 
     /// See [`Watchers::set_account`].
     pub(crate) fn set_account(&self, stream: StreamId, caller: Caller, account: Account) {
+        let has_user = !caller.identity().user.is_empty();
         let mut state = self.state.lock();
         state.streams.outboxes.entry(stream).and_modify(|outbox| outbox.client = Some((caller, account.clone())));
-        state.subscriber.set_account(stream, Arc::new(account));
+        state.subscriber.set_account(stream, Arc::new(account), has_user);
     }
 
     /// Refuses a client's request to create a watcher. The client receives `error` in the order of its requests,

@@ -2,12 +2,14 @@
 
 use std::thread::JoinHandle;
 
-use lockstep::proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, PutRequest};
+use lockstep::proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, PutRequest, StatusRequest};
 use lockstep::proto::v3lockpb::LockRequest;
 use prost::Message;
 use tonic::{Code, Status};
 
 use crate::util::cluster::{Cluster, Kind, STEADY};
+use crate::util::http2::{CANCEL, Frames, RST_STREAM, frame, grpc_call, grpc_head};
+use crate::util::metrics::Page;
 use crate::util::oracle;
 use crate::util::wait::eventually;
 
@@ -58,6 +60,36 @@ fn calls_that_fail_in_an_outage_leave_no_key() {
     let put = PutRequest { key: "later".into(), ..Default::default() };
     eventually("the quorum is back", || client.put(put.clone()));
     eventually("the keys are gone", || !has_key(&cluster, leader, 1) && !has_key(&cluster, leader, 2));
+}
+
+/// Each call went on in a task of its own, and sent a txn through the log when the quorum was back.
+#[test]
+fn calls_that_are_abandoned_without_a_leader_write_nothing() {
+    const CALLS: u32 = 200;
+    let mut cluster = Cluster::lockstep(3, &[]);
+    let last = cluster.leader();
+    let client = cluster.client(last);
+    client.lease_grant(LeaseGrantRequest { id: 1, ttl: 3_600 }).expect("a lease");
+    let status = || client.status(StatusRequest {}).expect("a status");
+    (1..=2).for_each(|nth| cluster.members[(last + nth) % 3].kill());
+    eventually("no leader", || status().leader == 0);
+    let index = status().raft_index;
+
+    let member = &cluster.members[last];
+    let pending = || Page::of(&member.client_url()).value("etcd_server_proposals_pending");
+    let mut frames = Frames::connect(&member.client_url(), 65_535);
+    let request = LockRequest { name: "job".into(), lease: 1 }.encode_to_vec();
+    for nth in 0..CALLS {
+        frames.send(&grpc_call(2 * nth + 1, &grpc_head([LOCK, CAMPAIGN][nth as usize % 2], &[]), &request));
+    }
+    eventually("the calls are proposed", || pending() > 0.0);
+    (0..CALLS).for_each(|nth| frames.send(&frame(RST_STREAM, 0, 2 * nth + 1, &CANCEL.to_be_bytes())));
+    eventually("the calls have ended", || pending() == 0.0);
+
+    cluster.members[(last + 1) % 3].spawn();
+    eventually("the quorum is back", || client.put(PutRequest { key: "later".into(), ..Default::default() }));
+    let entries = status().raft_index - index;
+    assert!(entries < u64::from(CALLS) / 10 && !has_key(&cluster, last, 1), "{entries} entries");
 }
 
 /// The first call's member is paused while the client wins at another member, and is then stopped.

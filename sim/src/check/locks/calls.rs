@@ -198,7 +198,7 @@ impl Call {
                 self.written = response.succeeded.then(|| revision_of(&response.header));
                 return room.stamped(self.since.unwrap_or(0), revision_of(&response.header), response.succeeded);
             }
-            Input::Range(_) | Input::Watched(_) => {}
+            Input::Range(_) | Input::Watched(_) | Input::Outcomes => {}
         }
         Ok(())
     }
@@ -248,8 +248,11 @@ impl Call {
     }
 
     fn purpose_of(request: &Request) -> Doing {
-        let Request::Txn(txn) = request else {
-            return if matches!(request, Request::Range(_)) { Doing::Reading } else { Doing::Watching };
+        let txn = match request {
+            Request::Txn(txn) => txn,
+            Request::Range(_) => return Doing::Reading,
+            Request::Watch { .. } => return Doing::Watching,
+            Request::Outcomes => return Doing::Leaving,
         };
         match txn.success.first().and_then(|op| op.request.as_ref()) {
             Some(request_op::Request::RequestPut(_)) if !txn.failure.is_empty() => Doing::Entering,

@@ -109,16 +109,17 @@ impl Feed {
         self.0.lock().lanes[lane].queue.len()
     }
 
-    /// Returns the newest revision. The lane gets all later changes of these keys.
-    pub(super) fn watch(&self, lane: usize, keys: Keys) -> i64 {
+    /// Returns the newest revision, and the feed's copy of the keys. The lane gets all later changes of these keys.
+    pub(super) fn watch(&self, lane: usize, keys: Keys) -> (i64, Keys) {
         let state = &mut *self.0.lock();
-        if state.place(lane, &keys).is_none() {
+        let group = state.place(lane, &keys).map(|(group, _)| group).unwrap_or_else(|| {
             let group = state.watched.join(keys);
             state.watched.add_synced(group, lane);
             state.lanes[lane].groups += 1;
             state.watching.insert(lane);
-        }
-        state.revision
+            group
+        });
+        (state.revision, state.watched.keys(group).clone())
     }
 
     pub(super) fn unwatch(&self, lane: usize, keys: &Keys) {

@@ -64,7 +64,7 @@ impl Groups {
     /// Adds a watcher to the group of its keys, and returns the index of the group.
     pub(super) fn join(&mut self, keys: Keys) -> usize {
         let group = self.find(&keys).unwrap_or_else(|| {
-            let group = self.groups.insert(Group { keys: keys.clone(), watchers: 0, synced: Vec::new() });
+            let group = self.groups.insert(Group { keys: keys.clone(), watchers: 0, synced: Vec::with_capacity(1) });
             match keys {
                 Keys::One(key) => drop(self.ones.insert(key, group)),
                 Keys::Range(range) => self.ranges.insert(range, group),

@@ -11,7 +11,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::RngCore;
 use slab::Slab;
 
-use super::account::Account;
+use super::account::{self, Account, WATCHER_BYTES};
 use super::catch_up::Long;
 use super::cursors::Cursors;
 use super::deliver::{Changed, Chunk, Round, Wants};
@@ -48,7 +48,7 @@ pub enum Input {
         request: WatchRequest,
         newest: i64,
     },
-    /// The caller refuses to create a watcher, because the client is over its memory budget. The refusal is an
+    /// The caller refuses to create a watcher, because of the client's rights or tenant. The refusal is an
     /// input, so that the response is sent in order with the responses to other requests.
     Refuse {
         stream: StreamId,
@@ -192,6 +192,7 @@ pub(super) struct Stream {
     pub queued: usize,
     /// See [`Watchers::set_account`].
     pub account: Option<Arc<dyn Account>>,
+    has_user: bool,
     bursts: Bursts,
     /// The numbers of the last consecutive chunks that were sent on this stream. If these chunks are sent to another
     /// watcher next, their events are not charged again.
@@ -363,10 +364,11 @@ impl Watchers {
         }
     }
 
-    /// The responses of this stream count towards `account`. It must have none yet.
-    pub fn set_account(&mut self, stream: StreamId, account: Arc<dyn Account>) {
+    /// The watchers and responses of this stream count towards `account`. It must have none yet.
+    pub fn set_account(&mut self, stream: StreamId, account: Arc<dyn Account>, has_user: bool) {
         if let Some(stream) = self.by_id.get(&stream) {
             self.streams[*stream].account = Some(account);
+            self.streams[*stream].has_user = has_user;
         }
     }
 
@@ -412,6 +414,7 @@ impl Watchers {
             stalled: BTreeSet::new(),
             next_resumed: 0,
             account: None,
+            has_user: false,
             behind: 0,
             early: 0,
             progress_asked: None,
@@ -477,7 +480,7 @@ impl Watchers {
             return Err(EtcdError::Compacted);
         }
         let keys = keys(&request)?;
-        let id = self.streams[stream].take_id(request.watch_id)?;
+        let id = self.streams[stream].admit(request.watch_id, &keys)?;
         let begins_now =
             request.start_revision == 0 || mutation!(FutureWatchBeginsNow) && request.start_revision > newest;
         let next = if begins_now { newest + 1 } else { request.start_revision };
@@ -529,9 +532,16 @@ impl Watchers {
         if self.early.remove(&(watcher.progress_from, index)) {
             self.streams[watcher.stream].early -= 1;
         }
+        self.streams[watcher.stream].unwatch(WATCHER_BYTES);
         if watcher.state != State::Compacted {
-            self.groups.leave(watcher.group);
+            self.leave_group(watcher.stream, watcher.group);
         }
+    }
+
+    fn leave_group(&mut self, stream: usize, group: usize) {
+        let stream = &self.streams[stream];
+        stream.unwatch(account::bytes_of(self.groups.keys(group), stream.has_user));
+        self.groups.leave(group);
     }
 
     fn published(&mut self, view: &View, changes: &[Change]) {
@@ -782,7 +792,7 @@ impl Watchers {
         if self.early.remove(&(w.progress_from, watcher)) {
             self.streams[stream].early -= 1;
         }
-        self.groups.leave(group);
+        self.leave_group(stream, group);
         // The header's revision is 0, as in etcd.
         self.send(stream, id, 0, What::Compacted(compact_revision));
         self.answer_progress(stream);
@@ -841,11 +851,21 @@ impl Stream {
         self.account.as_ref().map_or(0, |account| account.number())
     }
 
-    /// Returns the id for a new watcher: the id that the client has chosen, or the next free id if `chosen` is 0.
-    fn take_id(&mut self, chosen: i64) -> Result<i64, EtcdError> {
+    fn unwatch(&self, bytes: usize) {
+        self.account.iter().for_each(|account| account.unwatch(bytes));
+    }
+
+    /// Charges a new watcher, and returns its id: the one that the client has chosen, or the next free one for 0.
+    fn admit(&mut self, chosen: i64, keys: &Keys) -> Result<i64, EtcdError> {
+        if chosen != 0 && self.watchers.contains_key(&chosen) {
+            return Err(EtcdError::DuplicateWatchId);
+        }
+        let bytes = WATCHER_BYTES + account::bytes_of(keys, self.has_user);
+        if self.account.as_ref().is_some_and(|account| !account.watch(bytes)) {
+            return Err(EtcdError::TooManyRequests);
+        }
         if chosen != 0 {
-            let is_taken = self.watchers.contains_key(&chosen);
-            return if is_taken { Err(EtcdError::DuplicateWatchId) } else { Ok(chosen) };
+            return Ok(chosen);
         }
         while self.watchers.contains_key(&self.next_id) {
             self.next_id += 1;

@@ -56,8 +56,8 @@ impl Subscriber {
     }
 
     /// See [`Watchers::set_account`].
-    pub fn set_account(&mut self, stream: StreamId, account: Arc<dyn Account>) {
-        self.watchers.set_account(stream, account);
+    pub fn set_account(&mut self, stream: StreamId, account: Arc<dyn Account>, has_user: bool) {
+        self.watchers.set_account(stream, account, has_user);
     }
 
     /// See [`Watchers::wait_for_repairs`].
@@ -77,23 +77,23 @@ impl Subscriber {
 
     /// Processes any input but [`Input::Published`], which comes from the feed.
     pub fn step(&mut self, now: Instant, input: Input, driver: &mut impl Driver) {
-        let keys = keys_to_watch(&input);
-        match (&keys, &input) {
-            (Some(keys), _) => self.begin_watching(now, keys.clone(), driver),
-            (None, Input::Request { .. }) => _ = self.follow(now, false, driver),
-            (None, Input::Tick) if self.watchers.needs_tick(now) => _ = self.follow(now, false, driver),
+        let group = keys_to_watch(&input).map(|keys| self.begin_watching(now, keys, driver));
+        match &input {
+            Input::Request { .. } if group.is_none() => _ = self.follow(now, false, driver),
+            Input::Tick if self.watchers.needs_tick(now) => _ = self.follow(now, false, driver),
             _ => {}
         }
         self.give(now, input, driver);
-        // The machine may have refused the watcher.
-        self.settle(now, keys, driver);
+        // This ends the group if the machine has refused its only watcher.
+        group.into_iter().for_each(|group| self.watchers.groups.leave(group));
+        self.settle(now, driver);
     }
 
     /// Processes up to `most` views of the lane. Returns whether more may be waiting: the feed does not wake the lane
     /// for these.
     pub fn work(&mut self, now: Instant, most: usize, driver: &mut impl Driver) -> bool {
         let has_more = (0..most).all(|_| self.follow(now, true, driver));
-        self.settle(now, None, driver);
+        self.settle(now, driver);
         has_more
     }
 
@@ -110,16 +110,19 @@ impl Subscriber {
         driver.begin(Step::Early);
         let effects = self.watchers.notify_early(now);
         driver.perform(&self.watchers, effects);
-        self.settle(now, None, driver);
+        self.settle(now, driver);
     }
 
     /// The feed has chosen the lanes of the revisions so far without these keys. So the machine passes those revisions
     /// before it creates the watcher, which then reads them from a view if it needs them.
-    fn begin_watching(&mut self, now: Instant, keys: Keys, driver: &mut impl Driver) {
-        let chosen = self.feed.watch(self.lane, keys);
+    ///
+    /// Joins the watcher's group in advance, so that the group shares the bytes of its keys with the feed.
+    fn begin_watching(&mut self, now: Instant, keys: Keys, driver: &mut impl Driver) -> usize {
+        let (chosen, keys) = self.feed.watch(self.lane, keys);
         while self.watchers.revision() < chosen && !mutation!(WatcherJoinsSleeper) {
             self.follow(now, true, driver);
         }
+        self.watchers.groups.join(keys)
     }
 
     /// Passes the revisions that do not concern the lane, and then takes a view if `takes` is set. Returns whether it
@@ -143,7 +146,7 @@ impl Subscriber {
     }
 
     /// Tells the feed which revision the machine waits for, and which keys it no longer watches.
-    fn settle(&mut self, now: Instant, doubtful: Option<Keys>, driver: &mut impl Driver) {
+    fn settle(&mut self, now: Instant, driver: &mut impl Driver) {
         while let Some(awaited) = self.awaited_revision().filter(|awaited| self.alarm != Some(*awaited)) {
             if self.feed.set_alarm(self.lane, awaited) {
                 self.alarm = Some(awaited);
@@ -154,7 +157,7 @@ impl Subscriber {
                 self.follow(now, false, driver);
             }
         }
-        for keys in self.watchers.groups.take_gone().into_iter().chain(doubtful) {
+        for keys in self.watchers.groups.take_gone() {
             if self.watchers.groups.find(&keys).is_none() {
                 self.feed.unwatch(self.lane, &keys);
             }

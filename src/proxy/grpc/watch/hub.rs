@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use lockstep_proto::etcdserverpb::WatchRequest;
+use lockstep_server::connection::limits::WatchMemory;
 use lockstep_server::telemetry::process::METRICS;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
@@ -33,7 +34,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// What a client's stream tells the hub.
 pub(crate) enum Command {
     Open(StreamId, Arc<Outbox>),
-    Request(StreamId, WatchRequest),
+    /// A request that creates a watch comes with its memory.
+    Request(StreamId, WatchRequest, Option<WatchMemory>),
     CaughtUp(StreamId),
     Close(StreamId),
 }
@@ -110,7 +112,7 @@ impl Relay {
     fn take(&mut self, command: Command) {
         match command {
             Command::Open(stream, outbox) => self.merger.open(stream, outbox),
-            Command::Request(stream, request) => self.merger.request(stream, request),
+            Command::Request(stream, request, memory) => self.merger.request(stream, request, memory),
             Command::CaughtUp(stream) => self.merger.caught_up(stream),
             Command::Close(stream) => self.merger.close(stream),
         }

@@ -20,6 +20,7 @@ use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{
     ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
+use lockstep_server::connection::limits::WatchMemory;
 use lockstep_server::telemetry::process::METRICS;
 use tonic::Status;
 
@@ -55,8 +56,13 @@ pub(crate) struct Merger {
 
 struct Stream {
     outbox: Arc<Outbox>,
-    watches: HashMap<i64, Place>,
+    watches: HashMap<i64, ClientWatch>,
     next_id: i64,
+}
+
+struct ClientWatch {
+    place: Place,
+    _memory: Option<WatchMemory>,
 }
 
 /// Where a client's watch gets its events.
@@ -133,8 +139,8 @@ impl Merger {
     /// Whether a client has missed events that it must get later.
     #[cfg(test)]
     pub(super) fn is_anyone_behind(&self) -> bool {
-        let mut places = self.streams.values().flat_map(|stream| stream.watches.values());
-        places.any(|place| matches!(place, Place::Behind(..)))
+        let mut watches = self.streams.values().flat_map(|stream| stream.watches.values());
+        watches.any(|watch| matches!(watch.place, Place::Behind(..)))
     }
 
     pub(crate) fn open(&mut self, stream: StreamId, outbox: Arc<Outbox>) {
@@ -144,18 +150,18 @@ impl Merger {
     pub(crate) fn close(&mut self, stream: StreamId) {
         let Some(closed) = self.streams.remove(&stream) else { return };
         self.asking.remove(&stream);
-        for (id, place) in closed.watches {
-            self.leave(stream, id, &place);
+        for (id, watch) in closed.watches {
+            self.leave(stream, id, &watch.place);
         }
     }
 
     /// Takes a request of a client.
-    pub(crate) fn request(&mut self, stream: StreamId, request: WatchRequest) {
+    pub(crate) fn request(&mut self, stream: StreamId, request: WatchRequest, memory: Option<WatchMemory>) {
         if let Some(of) = self.streams.get(&stream) {
             of.outbox.request_taken();
         }
         match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => self.create(stream, create),
+            Some(RequestUnion::CreateRequest(create)) => self.create(stream, create, memory),
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(stream, cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => {
                 self.asking.insert(stream);
@@ -178,7 +184,7 @@ impl Merger {
         self.requests.push(WatchRequest { request_union: Some(request) });
     }
 
-    fn create(&mut self, stream: StreamId, mut request: WatchCreateRequest) {
+    fn create(&mut self, stream: StreamId, mut request: WatchCreateRequest, memory: Option<WatchMemory>) {
         let header = self.header;
         let Some(of) = self.streams.get_mut(&stream) else { return };
         let id = match request.watch_id {
@@ -202,7 +208,9 @@ impl Merger {
             (request.key, request.range_end) =
                 (self.namespace.key(key).into(), self.namespace.end(&request.range_end).into());
         }
-        self.share(Arc::new(request), from, stream, id, false);
+        let request = Arc::new(request);
+        of.watches.insert(id, ClientWatch { place: Place::Behind(request.clone(), from), _memory: memory });
+        self.share(request, from, stream, id, false);
     }
 
     /// Creates a watch at the member for one client.
@@ -218,8 +226,8 @@ impl Merger {
     }
 
     fn place(&mut self, stream: StreamId, id: i64, place: Place) {
-        if let Some(stream) = self.streams.get_mut(&stream) {
-            stream.watches.insert(id, place);
+        if let Some(watch) = self.streams.get_mut(&stream).and_then(|stream| stream.watches.get_mut(&id)) {
+            watch.place = place;
         }
     }
 
@@ -237,9 +245,9 @@ impl Merger {
     fn cancel(&mut self, stream: StreamId, id: i64) {
         let header = Some(self.header);
         let Some(of) = self.streams.get_mut(&stream) else { return };
-        if let Some(place) = of.watches.remove(&id) {
+        if let Some(watch) = of.watches.remove(&id) {
             of.outbox.push(WatchResponse { header, watch_id: id, canceled: true, ..Default::default() });
-            self.leave(stream, id, &place);
+            self.leave(stream, id, &watch.place);
         }
     }
 
@@ -274,7 +282,7 @@ impl Merger {
     /// A client has read what waited for it. Its watches that have missed something go on.
     pub(crate) fn caught_up(&mut self, stream: StreamId) {
         let Some(of) = self.streams.get(&stream) else { return };
-        let behind = of.watches.iter().filter_map(|(id, place)| match place {
+        let behind = of.watches.iter().filter_map(|(id, watch)| match &watch.place {
             Place::Behind(request, from) => Some((*id, request.clone(), *from)),
             Place::Shared(_) => None,
         });
@@ -435,14 +443,14 @@ impl Merger {
         self.has_asked = false;
         for stream in std::mem::take(&mut self.asking) {
             let Some(of) = self.streams.get(&stream) else { continue };
-            let is_new = |place: &Place| match place {
+            let is_new = |watch: &ClientWatch| match &watch.place {
                 Place::Shared(id) => self.shared.get(id).is_some_and(|watch| watch.watch_id.is_none()),
                 Place::Behind(..) => false,
             };
             if of.watches.values().any(is_new) {
                 // The member has sent this response before it has seen all watches of this client.
                 self.asking.insert(stream);
-            } else if !of.watches.values().any(|place| matches!(place, Place::Behind(..))) {
+            } else if !of.watches.values().any(|watch| matches!(watch.place, Place::Behind(..))) {
                 // As with a member, a client whose watches are not all up to date gets no notification.
                 of.outbox.push(response.clone());
             }
@@ -469,7 +477,7 @@ impl Merger {
             let from = client.from.max(before);
             let has_all = if is_progress { client.from > reached + 1 } else { from > reached };
             let Some(stream_of) = self.streams.get(stream).filter(|_| !has_all) else { continue };
-            let frame = |rest: Shared| Frame { watch_id: *watch_id, rest, is_last: false };
+            let frame = |rest: Shared| Frame { watch_id: *watch_id, rest };
             let frames: Vec<Frame> = match is_progress || from <= first {
                 true => whole.iter().cloned().map(frame).collect(),
                 false => responses.iter().filter_map(|response| since(response, from)).map(share).map(frame).collect(),

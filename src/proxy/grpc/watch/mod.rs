@@ -22,9 +22,9 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures_util::Stream;
 use lockstep_core::member::error::EtcdError;
+use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{ResponseHeader, WatchRequest};
-use lockstep_server::api::watch::WatchMemory;
-use lockstep_server::connection::limits::Account;
+use lockstep_server::connection::limits::{Account, WatchMemory};
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic::{Request, Status, Streaming};
 
@@ -41,6 +41,8 @@ use super::upstream::Upstream;
 const PATH: &str = "/etcdserverpb.Watch/Watch";
 /// Even if there are always more responses, the next request is read after this many of them.
 const RESPONSES_IN_A_ROW: u32 = 64;
+/// The memory of a watch in the merger, without its keys and filters.
+const WATCH_BYTES: usize = 700;
 
 pub(crate) struct Watches {
     upstream: Arc<Upstream>,
@@ -84,13 +86,13 @@ impl Watches {
         let id = self.last_stream.fetch_add(1, Ordering::Relaxed);
         let outbox = Arc::new(Outbox::within(self.backlog.clone()));
         let _ = hub.send(Command::Open(id, outbox.clone()));
-        let memory = WatchMemory::new(request.extensions().get::<Account>().cloned());
+        let account = request.extensions().get::<Account>().cloned();
         WatchStream {
             id,
             hub,
             outbox,
             requests: Some(request.into_inner()),
-            memory,
+            account,
             payloads: self.payloads,
             in_a_row: 0,
             is_over: false,
@@ -104,13 +106,23 @@ pub(crate) struct WatchStream {
     hub: Hub,
     outbox: Arc<Outbox>,
     requests: Option<Streaming<Bytes>>,
-    memory: WatchMemory,
+    account: Option<Account>,
     payloads: Payloads,
     in_a_row: u32,
     is_over: bool,
 }
 
 impl WatchStream {
+    /// Charges the memory of the watch that `request` creates.
+    fn charge(&self, request: &WatchRequest) -> Result<Option<WatchMemory>, EtcdError> {
+        let (Some(account), Some(RequestUnion::CreateRequest(create))) = (&self.account, &request.request_union) else {
+            return Ok(None);
+        };
+        let filter_bytes = create.filters.capacity() * size_of::<i32>();
+        let memory = account.hold_watch(WATCH_BYTES + create.key.len() + create.range_end.len() + filter_bytes);
+        memory.map(Some).ok_or(EtcdError::TooManyRequests)
+    }
+
     /// Returns `true` if a request has arrived.
     fn poll_request(&mut self, cx: &mut Context<'_>) -> Result<bool, Status> {
         self.in_a_row = 0;
@@ -120,13 +132,12 @@ impl WatchStream {
                 let message = message?;
                 self.payloads.received(PATH, &message);
                 let request: WatchRequest = decode(message)?;
-                if self.memory.begin(&request) {
-                    self.outbox.requested();
-                    let _ = self.hub.send(Command::Request(self.id, request));
-                } else {
-                    // This watch was not counted, so its end must not be, either.
-                    let refused = refusal(ResponseHeader::default(), EtcdError::TooManyRequests.to_string());
-                    self.outbox.add(Frame { is_last: false, ..self.outbox.frame(refused) });
+                match self.charge(&request) {
+                    Ok(memory) => {
+                        self.outbox.requested();
+                        let _ = self.hub.send(Command::Request(self.id, request, memory));
+                    }
+                    Err(error) => self.outbox.push(refusal(ResponseHeader::default(), error.to_string())),
                 }
                 Ok(true)
             }
@@ -146,9 +157,6 @@ impl WatchStream {
             match self.outbox.poll_take(cx) {
                 Poll::Ready(Taken::Frame(frame)) => {
                     self.in_a_row += 1;
-                    if frame.is_last {
-                        self.memory.end();
-                    }
                     if self.payloads.are_logged {
                         let mut message = Vec::new();
                         let _ = frame.encode(&mut message);

@@ -55,7 +55,7 @@ impl Shared {
 
 impl Backlog {
     fn frame(&self, response: WatchResponse) -> Frame {
-        Frame { watch_id: response.watch_id, is_last: response.canceled, rest: self.share(response) }
+        Frame { watch_id: response.watch_id, rest: self.share(response) }
     }
 
     /// Encodes a response, and counts it until its last client has taken it.
@@ -72,8 +72,6 @@ impl Backlog {
 pub struct Frame {
     pub watch_id: i64,
     pub rest: Shared,
-    /// Whether the watch has ended with this response, or was not created.
-    pub is_last: bool,
 }
 
 impl Frame {
@@ -123,10 +121,6 @@ impl Outbox {
         Outbox { state: Mutex::default(), backlog }
     }
 
-    pub(super) fn frame(&self, response: WatchResponse) -> Frame {
-        self.backlog.frame(response)
-    }
-
     /// Adds these responses, or none of them if they do not fit.
     pub(crate) fn offer(&self, frames: &[Frame]) -> bool {
         let mut state = self.state.lock();
@@ -145,10 +139,7 @@ impl Outbox {
 
     /// Adds a short response that must not be lost.
     pub(crate) fn push(&self, response: WatchResponse) {
-        self.add(self.frame(response));
-    }
-
-    pub(crate) fn add(&self, frame: Frame) {
+        let frame = self.backlog.frame(response);
         let mut state = self.state.lock();
         state.bytes += frame.len();
         state.frames.push_back(frame);

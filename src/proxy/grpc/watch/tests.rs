@@ -224,12 +224,12 @@ fn no_event_is_lost_or_repeated() {
                     let create = WatchCreateRequest { key, start_revision, ..Default::default() };
                     clients[who].asked.push_back(create.clone());
                     let request = Some(RequestUnion::CreateRequest(create));
-                    merger.request(clients[who].id, WatchRequest { request_union: request });
+                    merger.request(clients[who].id, WatchRequest { request_union: request }, None);
                 }
                 2 => {
                     if let Some((watch_id, _)) = clients[who].watches.pop_first() {
                         let request = Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
-                        merger.request(clients[who].id, WatchRequest { request_union: request });
+                        merger.request(clients[who].id, WatchRequest { request_union: request }, None);
                     }
                 }
                 3 => {
@@ -240,7 +240,7 @@ fn no_event_is_lost_or_repeated() {
                 5 if merger.is_asked() => merger.ask_progress(),
                 5 => {
                     let request = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
-                    merger.request(clients[who].id, WatchRequest { request_union: request });
+                    merger.request(clients[who].id, WatchRequest { request_union: request }, None);
                 }
                 6 | 7 => (0..4).for_each(|_| cluster.send(roll(99) as usize, 9)),
                 8 => cluster.applied = cluster.newest().min(cluster.applied + 2),

@@ -48,6 +48,9 @@ const JSON_FACTOR: usize = 2;
 const WHOLE_BYTES: u64 = 256 << 10;
 /// A longer answer is sent in chunks of JSON. Each chunk except the last has at least this size.
 const CHUNK_BYTES: usize = 64 << 10;
+const RANGE: &str = "/etcdserverpb.KV/Range";
+/// How long a range waits for the others of its connection to begin their responses.
+const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The headers in which a client can send its token.
 const TOKEN_HEADERS: [&str; 3] = ["authorization", "grpc-metadata-authorization", "grpc-metadata-token"];
 
@@ -138,6 +141,11 @@ impl Gateway {
         };
         if !method.client_streams && !method.server_streams {
             drop(values);
+            // The response counts only from its first chunk of JSON on.
+            let _turn = match head.extensions.get::<Account>().filter(|_| method.path == RANGE) {
+                Some(account) => Some(account.unsized_answer(TURN_TIMEOUT).await?),
+                None => None,
+            };
             let calling =
                 call::call_once(self.services.clone(), method, metadata, extensions, first.unwrap_or_default());
             return within(limit, async { answer_once(method, calling.await?).await }).await;
@@ -208,7 +216,11 @@ async fn answer_once(method: &'static Method, answer: Unread) -> Result<Response
         }
         Ok::<_, Status>(Some((Bytes::from(json), (printer, answer, Vec::new()))))
     });
-    Ok(answered(Body::from_stream(chunks)))
+    // With its first chunk, the response is charged to its connection at once.
+    let mut chunks = Box::pin(chunks);
+    let first = chunks.next().await;
+    let rest = first.as_ref().is_some_and(Result::is_ok).then_some(chunks);
+    Ok(answered(Body::from_stream(stream::iter(first).chain(stream::iter(rest).flatten()))))
 }
 
 fn unreadable(method: &Method) -> Status {

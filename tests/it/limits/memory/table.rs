@@ -9,6 +9,9 @@
 //! connections                   hostile_clients::connections_leave_file_descriptors_for_the_log
 //! ```
 
+use lockstep::proto::v3electionpb::LeaderRequest;
+use lockstep::proto::v3electionpb::election_client::ElectionClient;
+
 use super::*;
 use crate::util::http::Connection;
 use crate::util::soak;
@@ -120,6 +123,25 @@ fn unread_answers_of_every_size_are_limited() {
 }
 
 #[test]
+fn unread_answers_of_unknown_size_are_limited() {
+    const BYTES: usize = 1_000_000;
+    let server = Server::start();
+    server.client().lease_grant(LeaseGrantRequest { id: 1, ttl: 3_600 }).expect("a lease");
+    let key = [b"e/".to_vec(), vec![b'k'; BYTES]].concat().into();
+    server.client().put(PutRequest { key, lease: 1, ..Default::default() }).expect("a put");
+    let cases = [
+        ("/etcdserverpb.Lease/LeaseTimeToLive", LeaseTimeToLiveRequest { id: 1, keys: true }.encode_to_vec()),
+        ("/v3electionpb.Election/Leader", LeaderRequest { name: "e".into() }.encode_to_vec()),
+    ];
+    for (path, message) in cases {
+        let mut client = server.deaf();
+        send_all(&mut client, 150, |stream| grpc_call(stream, &grpc_head(path, &[]), &message));
+        let held = answered(&server, &client, 60);
+        assert!(held <= 64 * MEGABYTE / BYTES + 17, "{path}: {held} answers");
+    }
+}
+
+#[test]
 fn unread_answers_of_all_connections_are_limited() {
     const BYTES: usize = 100_000;
     let server = Server::start();
@@ -196,6 +218,44 @@ fn unread_answers_of_txns_make_others_wait_and_fail() {
     assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, "etcdserver: too many requests"));
     drop(holders);
     assert_eq!(server.client().delete_range(delete).expect("there is memory again").deleted, 20);
+}
+
+/// Without a quorum, each write waited in memory for its timeout, however many came.
+#[test]
+fn requests_that_wait_for_their_answers_are_limited() {
+    let Some(()) = soak_only() else { return };
+    const BYTES: usize = 32 * MEGABYTE;
+    let server = Server::start_with(&["--max-request-bytes=40000000"]);
+    server.client().set("e/1", "the holder");
+    // A field that `Campaign` does not know. The call waits, and so its message counts.
+    let mut message = LeaderRequest { name: "e".into() }.encode_to_vec();
+    prost::encoding::bytes::encode(15, &vec![0; BYTES - 100], &mut message);
+    let (mut client, message) = (Frames::connect(&server.url(), 65_535), framed(0, &message));
+    for stream in (0..17).map(|nth| 2 * nth + 1) {
+        client.send(&frame(HEADERS, END_HEADERS, stream, &grpc_head("/v3electionpb.Election/Campaign", &[])));
+        client.send_data(stream, message.chunks(16_384).map(<[u8]>::to_vec));
+        client.send(&frame(DATA, END_STREAM, stream, b""));
+    }
+    assert_eq!(answered(&server, &client, 1), 1);
+    assert_eq!(client.inspect(|state| state.count_heads(TOO_MANY)), 1);
+}
+
+/// A call counts with the copies of its name, so these take 60 MB each.
+#[test]
+fn calls_of_locks_and_elections_count_as_watches() {
+    let server = Server::start_with(&["--max-request-bytes=11000000"]);
+    let name = vec![b'n'; 10_000_000];
+    let request = LeaderRequest { name };
+    runtime().block_on(async {
+        let channel = Endpoint::from_shared(server.url()).expect("a URL").connect().await.expect("a connection");
+        let mut election = ElectionClient::new(channel);
+        let mut observers = tokio_stream::StreamMap::new();
+        for nth in 0..5 {
+            observers.insert(nth, election.observe(request.clone()).await.expect("a stream").into_inner());
+        }
+        let (_, first) = observers.next().await.expect("an answer");
+        assert!(first.expect_err("there is no leader").message().contains(TOO_MANY));
+    });
 }
 
 #[test]
