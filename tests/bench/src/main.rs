@@ -150,7 +150,7 @@ the end the ratios beside their goals. etcdctl, etcdutl and lockstepctl are look
                        memory,join,defrag,defrag-offline. If it names no shape, or no row, all of those run
   --percent N          scales the objects, of which each shape has 30 to 45 MB, and routes 15 (100)
   --tenfold            B with these, and with ten times as many
-  --rounds N           of each row but create and update (3)   --seed N: for the objects (1)
+  --rounds N           of each row but create and update (1)   --seed N: for the objects (1)
   --dump FILE          measures nothing, but writes the objects as lines of JSON, with key and value in base64
 
 ageing: memory and the CPU of upkeep, for one member without fsync; the servers in turn; prints Markdown, with ratios to

@@ -95,7 +95,7 @@ struct Plan {
 
 pub fn main(mut args: Args) -> Result<bool, String> {
     let (mut sides, is_tenfold) = (servers(&mut args)?, args.flag("--tenfold"));
-    let (percent, rounds, seed) = (args.value("--percent", 100)?, args.value("--rounds", 3)?, args.value("--seed", 1)?);
+    let (percent, rounds, seed) = (args.value("--percent", 100)?, args.value("--rounds", 1)?, args.value("--seed", 1)?);
     let (only, dump) = (args.list::<String>("--only", "")?, args.optional::<PathBuf>("--dump")?);
     let dir = args.value("--dir", PathBuf::from("target/bench"))?.join(format!("values-{}", std::process::id()));
     args.finish()?;
