@@ -578,6 +578,19 @@ fn a_segment_that_is_used_once_gets_zeros_only_for_small_syncs() {
 }
 
 #[test]
+fn a_segment_does_not_grow_while_a_larger_spare_is_being_prepared() {
+    let disk = MemDisk::new();
+    let mut wal = create(&disk, Options::default());
+    wal.append(None, &entries(1..2, 1, 600_000)).unwrap();
+    let late = wal.spare().unwrap();
+    wal.append(None, &entries(2..3, 1, 600_000)).unwrap();
+    late.prepare().unwrap();
+    wal.append(None, &entries(3..4, 1, 600_000)).unwrap();
+    wal.sync().unwrap();
+    assert_eq!(disk.used(), (1 + 1 + 2) << 20);
+}
+
+#[test]
 fn the_log_goes_on_while_its_spare_is_being_prepared() {
     let disk = MemDisk::new();
     let mut wal = create(&disk, SMALL);

@@ -413,12 +413,17 @@ impl Wal {
         sometimes!(spare.is_some(), "segment recycled");
         sometimes!(need + RESERVE_BYTES + HEADER_BYTES > self.options.segment_bytes, "segment made long for a batch");
         // A spare that came too late for the segment before is smaller. Clients would wait while it is made longer.
-        let usual = self.options.bytes_of(header.sequence - u64::from(spare.is_some()));
+        let mut usual = self.options.bytes_of(header.sequence - u64::from(spare.is_some()));
+        let is_late = spare.is_none() && self.preparation.is_running();
+        if is_late {
+            // This segment only bridges the time until the spare is ready, which takes the next size on the disk.
+            usual = usual.min(file_bytes(self.size));
+        }
         let bytes = usual.max(file_bytes(HEADER_BYTES + need + RESERVE_BYTES));
         let builder = Builder { bytes, ..self.builder() };
         let spare = match spare {
             // The log is written faster than the zeros, and all clients would wait for more of them.
-            None if self.preparation.is_running() || self.is_retired(self.at.sequence) => Some(builder.quick_spare()?),
+            None if is_late || self.is_retired(self.at.sequence) => Some(builder.quick_spare()?),
             spare => spare,
         };
         let file = builder.build(&header, spare.as_deref())?;
