@@ -16,6 +16,7 @@ use lockstep_core::interop::snapshot::DIGEST_BYTES;
 use lockstep_core::interop::store::Error;
 use lockstep_core::member::membership::version::Version;
 use lockstep_proto::etcdserverpb::SnapshotResponse;
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout_at;
 use tokio_stream::wrappers::ReceiverStream;
@@ -31,6 +32,8 @@ const BLOB_BYTES: usize = 32 << 10;
 /// The capacity of each of the two channels: from the thread that writes the snapshot to [`pass_on`], and from
 /// [`pass_on`] to the client.
 const BLOBS: usize = 32;
+/// So many blobs are handed over together, because each hand-over may wake a thread.
+const BATCH_BLOBS: usize = 16;
 const LEAST_BYTES_PER_S: u64 = 64 << 10;
 const ALLOWANCE: Duration = Duration::from_secs(60);
 /// The maximum number of concurrent snapshots. Each of them takes a thread and holds a view.
@@ -58,7 +61,8 @@ impl Snapshots {
         let (written, blobs) = mpsc::channel(BLOBS);
         let (sent, stream) = mpsc::channel(BLOBS);
         let node = node.clone();
-        let work = move || write(&node, permit, written);
+        let runtime = Handle::current();
+        let work = move || write(&node, permit, written, runtime);
         std::thread::Builder::new().name("snapshot".into()).spawn(work).map_err(|e| {
             Status::resource_exhausted(format!("failed to start the thread that writes the snapshot: {e}"))
         })?;
@@ -93,7 +97,7 @@ pub async fn pass_on(mut blobs: mpsc::Receiver<Blob>, client: mpsc::Sender<Blob>
     }
 }
 
-fn write(node: &Node, _permit: OwnedSemaphorePermit, out: mpsc::Sender<Blob>) {
+fn write(node: &Node, _permit: OwnedSemaphorePermit, out: mpsc::Sender<Blob>, runtime: Handle) {
     let started = Instant::now();
     let written = export(node).and_then(|export| {
         let total_bytes = export.bytes() - DIGEST_BYTES as u64;
@@ -101,7 +105,7 @@ fn write(node: &Node, _permit: OwnedSemaphorePermit, out: mpsc::Sender<Blob>) {
         // The storage of an etcd up to 3.5 does not record its version.
         let version = Some(node.membership().storage_version()).filter(|version| *version > Version::OLDEST_PEER);
         let version = version.map(|version| version.to_string()).unwrap_or_default();
-        let mut blobs = Blobs { version, out: &out, left: total_bytes, buffer: Vec::with_capacity(BLOB_BYTES) };
+        let mut blobs = Blobs { version, out: &out, left: total_bytes, buffer: Vec::new(), runtime };
         export.write(&mut blobs)?;
         blobs.flush()?;
         Ok(total_bytes)
@@ -131,15 +135,17 @@ struct Blobs<'a> {
     /// How many bytes of the database have not been sent yet.
     left: u64,
     buffer: Vec<u8>,
+    runtime: Handle,
 }
 
 impl Write for Blobs<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let mut capacity = BLOB_BYTES - self.buffer.len();
+        let mut capacity = BATCH_BLOBS * BLOB_BYTES - self.buffer.len();
         if self.left > 0 {
             capacity = capacity.min(self.left as usize - self.buffer.len());
         }
         let taken = capacity.min(bytes.len());
+        self.buffer.reserve_exact(capacity);
         self.buffer.extend_from_slice(&bytes[..taken]);
         if taken == capacity {
             self.flush()?;
@@ -148,18 +154,15 @@ impl Write for Blobs<'_> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.buffer.is_empty() {
-            return Ok(());
-        }
-        let blob = Bytes::from(std::mem::replace(&mut self.buffer, Vec::with_capacity(BLOB_BYTES)));
-        self.left = self.left.saturating_sub(blob.len() as u64);
-        let response = SnapshotResponse {
+        let mut batch = Bytes::from(std::mem::take(&mut self.buffer));
+        let places = self.runtime.block_on(self.out.reserve_many(batch.len().div_ceil(BLOB_BYTES)));
+        for place in places.map_err(|_| io::ErrorKind::BrokenPipe)? {
+            let blob = batch.split_to(batch.len().min(BLOB_BYTES));
+            self.left = self.left.saturating_sub(blob.len() as u64);
+            let version = self.version.clone();
             // etcd sends no header here.
-            header: None,
-            remaining_bytes: self.left,
-            blob,
-            version: self.version.clone(),
-        };
-        self.out.blocking_send(Ok(response)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+            place.send(Ok(SnapshotResponse { header: None, remaining_bytes: self.left, blob, version }));
+        }
+        Ok(())
     }
 }

@@ -267,8 +267,9 @@ impl<S: ReadAt> Walk<'_, S> {
             return Err(Error::damaged(id, format!("it claims {whole} bytes, more than the {MAX_NODE_BYTES} allowed")));
         }
         if count > 1 {
-            bytes.resize(whole as usize, 0);
-            let (_, rest) = bytes.split_at_mut(page_bytes as usize);
+            let first = std::mem::replace(&mut bytes, vec![0; whole as usize]);
+            let (start, rest) = bytes.split_at_mut(first.len());
+            start.copy_from_slice(&first);
             self.db.source.read_at(offset + u64::from(page_bytes), rest).map_err(io)?;
         }
         let node = Node::parse(id, bytes.into())?;

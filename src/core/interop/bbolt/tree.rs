@@ -12,6 +12,9 @@ use super::page::{BUCKET, ELEMENT, HEADER, Header, LEAF, encode_node, node_bytes
 /// The minimum number of elements in a node, if the tree has that many. bbolt uses the same minimum when it splits a
 /// node. When bbolt merges nodes, it fails on a branch with only one child.
 const MIN_ELEMENTS: usize = 2;
+/// A node of large elements has up to so many pages. Each node is padded to whole pages, so with bbolt's two elements
+/// in a node, up to half of the file would be padding. bbolt splits such a node when it changes it.
+const WIDE_PAGES: usize = 16;
 
 /// A key or a value, represented by its bytes or only by its length.
 pub(super) trait Field: Clone {
@@ -162,9 +165,10 @@ impl<F: Field> Level<F> {
 
     /// Adds an item. If the open node is full and the next node now has [`MIN_ELEMENTS`] items, returns the full
     /// node. As configured by etcd for bbolt, a node is full at nine tenths of a page, which leaves space for later
-    /// insertions.
+    /// insertions. See [`WIDE_PAGES`] for the exception.
     fn push(&mut self, item: Item<F>, page_bytes: usize) -> Option<Vec<Item<F>>> {
-        let is_beyond = self.bytes + item.bytes() > page_bytes * 9 / 10;
+        let is_wide = self.bytes > self.items.len() * page_bytes / 8;
+        let is_beyond = self.bytes + item.bytes() > if is_wide { WIDE_PAGES * page_bytes } else { page_bytes * 9 / 10 };
         if self.full.is_none() && self.items.len() >= MIN_ELEMENTS && is_beyond {
             self.full = Some(self.items.len());
         }
