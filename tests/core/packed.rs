@@ -14,6 +14,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
 const PATH: &str = "db";
+const DICTIONARY_MAGIC: [u8; 4] = [0x37, 0xa4, 0x30, 0xec];
 
 struct Open {
     disk: MemDisk,
@@ -45,7 +46,7 @@ fn noise(seed: u64, bytes: usize) -> Vec<u8> {
 }
 
 fn key(number: u64) -> Bytes {
-    format!("/registry/kind{}/{number}", number % 3).into()
+    format!("/registry/pods/space{}/{number}", number % 3).into()
 }
 
 /// Values that shrink only with a dictionary: seven eighths of each are the same noise.
@@ -150,7 +151,7 @@ fn a_crash_after_any_operation_keeps_a_whole_commit() {
     old.store.set_packing(false);
     old.run(&[objects(0, 5), Op::Commit, Op::Defragment, Op::Defragment]).expect("the disk works");
     let small = Op::Put { first: 100, count: 300, bytes: 300, is_random: true };
-    let changes = [objects(0, 20), small, objects(0, 15), Op::Compact, Op::Delete(1), secrets(0, 30)];
+    let changes = [objects(0, 115), small, objects(0, 15), Op::Compact, Op::Delete(1), secrets(0, 30)];
     let ops = [changes.map(|op| [op, Op::Commit]).as_flattened(), &[Op::Defragment; 5]].concat();
     let start = || Open::on(old.disk.fork());
     let (mut whole, mut commits) = (start(), vec![Vec::new(), rows(&old.store.view())]);
@@ -159,6 +160,7 @@ fn a_crash_after_any_operation_keeps_a_whole_commit() {
         commits.push(rows(&whole.store.view()));
     }
     assert!(old.file().starts_with(b"redb") && whole.file().starts_with(b"LSTPSTOR"));
+    assert!(whole.file().windows(4).any(|bytes| bytes == DICTIONARY_MAGIC));
     assert_ne!(whole.file()[28..36], [0; 8], "there is a second extent");
     let mut random = ChaCha8Rng::seed_from_u64(1);
     for operations in 0.. {
@@ -210,6 +212,30 @@ fn similar_values_shrink_and_random_ones_do_not_grow() {
     }
 }
 
+impl Open {
+    /// Puts `count` values that shrink only with a dictionary of their own folder. Returns the size of all packed rows.
+    fn put_into_folder(&mut self, folder: u64, count: u64) -> u64 {
+        for number in 0..count {
+            let value = [noise(folder, 1_800), noise(self.store.revision() as u64 + 100, 200)].concat();
+            self.store.write().put(format!("/registry/kind{folder}/{number}").into(), value.into(), 0);
+        }
+        self.step(Op::Commit).expect("the disk works");
+        self.store.view().packed_size_bytes()
+    }
+}
+
+#[test]
+fn each_busy_resource_keeps_its_dictionary_across_a_restart() {
+    let mut open = Open::packed(&[]);
+    let mut before = (0..3).map(|folder| open.put_into_folder(folder, 400)).max().expect("a size");
+    open.step(Op::Restart);
+    for folder in 0..3 {
+        let after = open.put_into_folder(folder, 50);
+        assert!(after - before < 50 * 2_000 / 3, "folder {folder} takes {}", after - before);
+        before = after;
+    }
+}
+
 /// One value of each block survives, as a pod among node leases.
 #[test]
 fn scattered_survivors_do_not_keep_their_blocks() {
@@ -228,7 +254,7 @@ fn scattered_survivors_do_not_keep_their_blocks() {
 
 #[test]
 fn a_defragmentation_leaves_nothing_of_compacted_values_in_dictionaries() {
-    let mut open = Open::packed(&[objects(0, 100), Op::Commit, secrets(0, 100), Op::Compact, Op::Commit]);
+    let mut open = Open::packed(&[objects(0, 150), Op::Commit, secrets(0, 150), Op::Compact, Op::Commit]);
     let has_trace = |open: &Open, part: &[u8]| open.file().windows(part.len()).any(|window| window == part);
     assert!(has_trace(&open, &noise(0, 116)[100..]));
     open.backend.defragment().expect("the disk works");
@@ -268,7 +294,7 @@ fn a_damaged_value_is_found_and_never_served() {
     assert!(view.hash_kv(0).is_err() && transfer::send(&view, Revision::default(), &mut Vec::new()).is_err());
     let step = Scrub::default().step(&view);
     assert_eq!((step.damaged, step.ends_pass), (1, true));
-    assert!(step.error.expect("damage").to_string().contains("\"/registry/kind1/7\""));
+    assert!(step.error.expect("damage").to_string().contains("\"/registry/pods/space1/7\""));
 
     open.run(&[secrets(7, 1), Op::Compact, Op::Commit]).expect("a compaction does not read values");
     assert_eq!(Scrub::default().step(&open.store.view()).damaged, 0);

@@ -63,8 +63,8 @@ impl Dictionaries {
         self.uses.entry(number).and_modify(|uses| *uses -= 1);
     }
 
-    pub(super) fn drop_unused(&mut self, except: u32) {
-        for (number, _) in self.uses.extract_if(.., |number, uses| *uses == 0 && *number != except) {
+    pub(super) fn drop_unused(&mut self, is_kept: impl Fn(u32) -> bool) {
+        for (number, _) in self.uses.extract_if(.., |number, uses| *uses == 0 && !is_kept(*number)) {
             Arc::make_mut(&mut self.known).remove(&number);
         }
     }
