@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_core::member::apply::outline::Outline;
+use lockstep_core::member::apply::outline::{ChunkSource, Outline};
 use lockstep_core::member::apply::{Applier, Deferred, Effect, Input, Reply, Response, range};
 use lockstep_core::member::check;
 use lockstep_core::member::error::EtcdError;
@@ -152,7 +152,7 @@ impl Member {
     }
 
     fn keys_of(&mut self, lease: i64) -> Result<Response, EtcdError> {
-        self.step(Input::LeaseKeys { id: 0, lease });
+        self.step(Input::LeaseKeys { id: 0, lease, max_keys: usize::MAX });
         self.replies.remove(&0).expect("an answer")
     }
 
@@ -179,8 +179,14 @@ fn check_outline(later: &Deferred, view: &View, whole: &Response) {
     };
     let mut outline = Outline::of_deferred(later, |header| header).expect("an outline");
     assert_eq!(outline.encoded_bytes(), expected.len() as u64);
-    let chunks = std::iter::repeat_with(|| outline.chunk(view).expect("a chunk")).take_while(|chunk| !chunk.is_empty());
-    assert_eq!(Vec::from_iter(chunks.flatten()), expected);
+    let mut body = Vec::new();
+    let mut is_last = false;
+    while !is_last {
+        let mut chunk = Vec::new();
+        is_last = outline.fill(view, &mut chunk).expect("a chunk");
+        body.append(&mut chunk);
+    }
+    assert_eq!(body, expected);
     let measured = work::memory_bytes(work::of_deferred(later, work::Limits::DEFAULT).expect("a size")) as usize;
     assert!(expected.len() <= measured + 4 * later.without_rows().encoded_len());
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_core::member::apply::outline::{Outline, Rows};
+use lockstep_core::member::apply::outline::{ChunkSource, Outline, Rows};
 use lockstep_core::member::apply::range;
 use lockstep_core::member::watch::{Effect, Input, MaybeUnread, Response, Watchers, What};
 use lockstep_core::mvcc::read::Write;
@@ -61,15 +61,20 @@ fn all() -> RangeRequest {
 
 /// As a server sends it, with `memory_bytes` to gather rows in.
 fn in_chunks(view: &View, request: &RangeRequest, memory_bytes: usize) -> RangeResponse {
-    let rows = Rows::of_range(request.clone(), range::select(view, request).expect("rows").revisions);
-    let (mut outline, mut body) = (Outline::of_range(view, rows, &Default::default()).expect("rows"), Vec::new());
-    while let Some(chunk) = Some(outline.chunk(view).expect("a chunk")).filter(|chunk| !chunk.is_empty()) {
-        body.extend_from_slice(&chunk);
-        if let Some(rows) = outline.next_rows()
-            && let Some(bytes) = rows.wanted_bytes()
-        {
-            rows.gather(view, bytes.min(memory_bytes), ());
+    let gather = |rows: &mut Rows| {
+        if let Some(bytes) = rows.wanted_bytes() {
+            rows.gather(view, bytes.min(memory_bytes), |used| assert!(used <= memory_bytes)).expect("rows");
         }
+    };
+    let mut rows = Rows::of_range(request.clone(), range::select(view, request).expect("rows").revisions);
+    gather(&mut rows);
+    let (mut outline, mut body) = (Outline::of_range(view, rows, &Default::default()).expect("rows"), Vec::new());
+    let mut is_last = false;
+    while !is_last {
+        let mut chunk = Vec::new();
+        outline.next_rows().into_iter().for_each(gather);
+        is_last = outline.fill(view, &mut chunk).expect("a chunk");
+        body.append(&mut chunk);
     }
     assert_eq!(body.len() as u64, outline.encoded_bytes());
     RangeResponse::decode(&body[..]).expect("an answer")
@@ -83,9 +88,8 @@ fn a_long_list_does_not_read_a_page_for_each_key() {
     assert!(reads < KEYS / PAGE_ROWS, "{reads}");
     let (of_txn, reads) = filled.counting(|view| range::range(&**view, &all()).expect("rows"));
     assert!(of_txn == whole && reads < KEYS / PAGE_ROWS, "{reads}");
-    // The first chunk is read row by row.
     let (chunked, reads) = filled.counting(|view| in_chunks(view, &all(), usize::MAX));
-    assert!(chunked.kvs == whole.kvs && reads < KEYS / 2, "{reads}");
+    assert!(chunked.kvs == whole.kvs && reads < KEYS / PAGE_ROWS, "{reads}");
     assert!(in_chunks(&filled.view, &all(), 100_000).kvs == whole.kvs);
 }
 

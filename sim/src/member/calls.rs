@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::apply::kv::KvError;
-use lockstep_core::member::apply::outline::{Outline, Rows};
+use lockstep_core::member::apply::outline::{ChunkSource, Outline, Rows};
 use lockstep_core::member::apply::{Deferred, Response, alarm, range, txn};
 use lockstep_core::member::auth::{Auth, Identity};
 use lockstep_core::member::driver::ToBackend;
@@ -212,16 +212,15 @@ impl Unread {
         loop {
             let renewed = later.filter(|_| !body.is_empty());
             let view = renewed.unwrap_or(view);
-            let chunk = match outline.chunk(view) {
-                Ok(chunk) if chunk.is_empty() => break,
+            let mut chunk = Vec::new();
+            let gathered = outline.next_rows().and_then(|rows| Some(rows.gather(view, rows.wanted_bytes()?, drop)));
+            let is_last = match gathered.unwrap_or(Ok(())).and_then(|()| outline.fill(view, &mut chunk)) {
                 Err(_) if renewed.is_some_and(|view| view.compact_rev() > 0) => return Err(KvError::Overtaken),
-                chunk => chunk?,
+                filled => filled?,
             };
-            body.extend_from_slice(&chunk);
-            if let Some(rows) = outline.next_rows()
-                && let Some(bytes) = rows.wanted_bytes()
-            {
-                rows.gather(view, bytes, ());
+            body.append(&mut chunk);
+            if is_last {
+                break;
             }
         }
         assert_eq!(body.len() as u64, outline.encoded_bytes(), "an answer has the length that it announces");

@@ -8,7 +8,7 @@ use crate::ports::disk::DiskFile;
 
 /// A value that was moved elsewhere must not displace what was read ahead.
 const PIECES: usize = 4;
-const LEAST_BYTES: usize = 4 << 10;
+const LEAST_BYTES: usize = 512;
 const MOST_BYTES: usize = 256 << 10;
 
 /// The latest pieces of a file that does not change.
@@ -41,21 +41,17 @@ impl Ahead {
         Ahead { end, pieces: Vec::new(), bytes: LEAST_BYTES }
     }
 
-    /// Fills `out` with the bytes at `offset`. Returns `false` if this was not possible. The caller then reads them
-    /// itself, and gets the error if there is one.
-    pub(super) fn read(&mut self, file: &dyn DiskFile, offset: u64, out: &mut [u8]) -> bool {
-        let held = self.pieces.iter().position(|piece| piece.get(offset, out.len()).is_some());
+    /// Returns the `len` bytes at `offset`, or `None` if they cannot be read. The caller then reads them itself, and
+    /// gets the error if there is one.
+    pub(super) fn read(&mut self, file: &dyn DiskFile, offset: u64, len: usize) -> Option<&[u8]> {
+        let held = self.pieces.iter().rposition(|piece| piece.get(offset, len).is_some());
         let mut piece = match held {
             Some(at) => self.pieces.remove(at),
-            None => match self.next(file, offset, out.len()) {
-                Some(piece) => piece,
-                None => return false,
-            },
+            None => self.next(file, offset, len)?,
         };
-        piece.used += out.len();
-        out.copy_from_slice(piece.get(offset, out.len()).expect("the piece has these bytes"));
+        piece.used += len;
         self.pieces.push(piece);
-        true
+        self.pieces.last()?.get(offset, len)
     }
 
     /// Reads the piece that begins at `offset`, in place of the least recently used one.

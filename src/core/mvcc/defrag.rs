@@ -433,7 +433,7 @@ impl Copy {
             let (mut scan, mut rows) = (reader.values().scan(), Vec::new());
             let read = reader.for_each_stored(start, i64::MAX, |revision, stored| {
                 if !compacted.contains(&revision) {
-                    let row = scan.row(Stored::parse(stored))?.into_owned();
+                    let row = scan.owned_row(Stored::parse(stored))?;
                     budget.spend(ROW_KEY_LEN + row.len());
                     rows.push((row_key(revision), row));
                 }

@@ -115,7 +115,7 @@ impl Reader {
         let (mut scan, mut reached, mut bytes) = (self.values().scan(), from, 0);
         let scanned = self.for_each_stored(from, i64::MAX, |revision, stored| {
             reached = revision;
-            bytes += scan.row(Stored::parse(stored))?.len();
+            bytes += scan.owned_row(Stored::parse(stored))?.len();
             reached = after(revision);
             Ok(bytes < SEARCHED_BYTES)
         });
@@ -128,7 +128,7 @@ impl Reader {
             Place::Bucket(bucket) => self.read_entries(bucket).map(drop),
             Place::Row(revision) => self.for_each_stored(revision, i64::MAX, |found, stored| {
                 if found == revision {
-                    self.values().scan().row(Stored::parse(stored))?;
+                    self.values().scan().owned_row(Stored::parse(stored))?;
                 }
                 Ok(false)
             }),

@@ -41,12 +41,11 @@ pub struct HashKv {
     pub hash_revision: i64,
 }
 
-/// How a hash covers packed rows. The result is the same.
+/// Whether a hash reads packed rows. Either way, the hashes in their stubs stand for them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Packed {
-    /// They are read, so damage is noticed.
-    Read,
-    /// The hashes in their stubs stand for them.
+    /// Their packed bytes are compared with their checksums, so damage is noticed.
+    Verified,
     Trusted,
 }
 
@@ -54,7 +53,7 @@ impl View {
     /// The hash of the history up to `rev`, or up to this view's revision if `rev` is 0. If `rev` is negative, the
     /// result is the hash of an empty history, as in etcd.
     pub fn hash_kv(&self, rev: i64) -> Result<HashKv, Error> {
-        self.hash_up_to(rev, Packed::Read)
+        self.hash_up_to(rev, Packed::Verified)
     }
 
     /// [`View::hash_kv`] without reading packed rows, and so without noticing damage in them.
@@ -126,7 +125,7 @@ impl View {
             crc = crc32c::crc32c_append(crc, name);
             let Some(bucket) = bucket else {
                 let kept = self.survivors(self.stamp().compact_rev).map_err(|Pruned| Error::Overtaken)?;
-                self.hash_rows(&mut crc, self.stamp().rev, &kept, Packed::Read)?;
+                self.hash_rows(&mut crc, self.stamp().rev, &kept, Packed::Verified)?;
                 continue;
             };
             for (key, value) in self.bucket_scan(bucket)? {
@@ -176,12 +175,10 @@ impl View {
     fn hash_rows(&self, crc: &mut u32, upto: i64, kept: &Survivors, packed: Packed) -> Result<(), Error> {
         let mut scan = self.base().reader.values().scan();
         self.each_kept_row(upto, kept, |revision, stored| {
-            if packed == Packed::Trusted {
-                append_stored(crc, revision, stored);
-            } else {
-                let row = scan.row(stored).map_err(|error| self.explain(revision, error))?;
-                append_stored(crc, revision, Stored::Row(&row));
+            if let (Stored::Stub(stub), Packed::Verified) = (&stored, packed) {
+                scan.packed(stub).map_err(|error| self.explain(revision, error))?;
             }
+            append_stored(crc, revision, stored);
             Ok(())
         })
     }
@@ -229,8 +226,9 @@ impl View {
         mut f: impl FnMut(Revision, &[u8]) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let mut scan = self.base().reader.values().scan();
+        let mut buffer = Vec::new();
         self.each_kept_row(self.stamp().rev, survivors, |revision, stored| {
-            f(revision, &scan.row(stored).map_err(|error| self.explain(revision, error))?)
+            f(revision, scan.row(stored, &mut buffer).map_err(|error| self.explain(revision, error))?)
         })
     }
 

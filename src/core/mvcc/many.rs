@@ -3,8 +3,6 @@
 //! The file has the rows in the order of their revisions, and a list needs them in that of their keys. Read one by one,
 //! each would cost a page. So callers read in the file's order, and the index answers what needs no value.
 
-use std::ops::Range;
-
 use super::index::CHUNK;
 use super::read::{Error, Revision};
 use super::row::{Header, fields_of};
@@ -15,23 +13,6 @@ use super::view::{Base, View};
 const SCANNED_ROWS: usize = 4;
 /// A scan passes so many rows in the time of a search.
 const NEAR_ROWS: i64 = 8;
-
-/// Rows in one buffer. A row that did not fit, or could not be read, is empty.
-#[derive(Debug, Default)]
-pub(crate) struct Gathered {
-    bytes: Vec<u8>,
-    places: Vec<Range<u32>>,
-}
-
-impl Gathered {
-    pub(crate) fn len(&self) -> usize {
-        self.places.len()
-    }
-
-    pub(crate) fn row(&self, nth: usize) -> &[u8] {
-        &self.bytes[self.places[nth].start as usize..self.places[nth].end as usize]
-    }
-}
 
 impl View {
     /// Calls `f` with the rows at these revisions, as [`View::with_row`] does, until `f` returns `false`.
@@ -55,31 +36,13 @@ impl View {
         self.base().each_placed(revisions, &|revision, error| self.explain(revision, error), f)
     }
 
-    /// Calls `f` with the length of each of these rows, in any order. Packed ones are verified, but not decompressed.
+    /// Calls `f` with the length of each of these rows, in any order. It reads no packed row.
     pub(crate) fn with_lengths(&self, revisions: &[Revision], mut f: impl FnMut(usize)) -> Result<(), Error> {
-        let (mut scan, explain) = (self.base().reader.values().scan(), |revision, error| self.explain(revision, error));
-        self.base().each_placed_stored(revisions.iter().copied().zip(0..), &explain, |revision, _, stored| {
-            if let Stored::Stub(stub) = &stored {
-                scan.packed(stub).map_err(|error| explain(revision, error))?;
-            }
+        let explain = |revision, error| self.explain(revision, error);
+        self.base().each_placed_stored(revisions.iter().copied().zip(0..), &explain, |_, _, stored| {
             f(stored.row_len());
             Ok(true)
         })
-    }
-
-    /// Reads the rows at these revisions, as far as they fit into `most_bytes`, which is below 4 GiB.
-    pub(crate) fn gather(&self, revisions: &[Revision], most_bytes: usize) -> Gathered {
-        let (mut bytes, mut places) = (Vec::with_capacity(most_bytes), vec![0..0; revisions.len()]);
-        // The reader of an empty row asks the store, and gets the error if there is one.
-        let _ = self.with_placed_rows(revisions, |at, row| {
-            let fits = bytes.len() + row.len() <= most_bytes;
-            if fits {
-                places[at] = bytes.len() as u32..(bytes.len() + row.len()) as u32;
-                bytes.extend_from_slice(row);
-            }
-            Ok(fits)
-        });
-        Gathered { bytes, places }
     }
 
     /// Like [`View::with_rows`], but faster, because a row may lack its value. `f` also gets its length with the value.
@@ -158,7 +121,9 @@ impl Base {
         explain: Explain<'_>,
         mut f: impl FnMut(usize, &[u8]) -> Result<bool, Error>,
     ) -> Result<(), Error> {
-        let (values, mut scan) = (self.reader.values(), self.reader.values().scan());
+        let values = self.reader.values();
+        let mut scan = values.scan();
+        let mut buffer = Vec::new();
         self.each_placed_stored(revisions.iter().copied().zip(0..), explain, |revision, at, stored| {
             let unreadable = |error| explain(revision, error);
             match stored {
@@ -166,7 +131,7 @@ impl Base {
                 Stored::Stub(stub) if revisions.len() <= CHUNK.get() => {
                     f(at, &values.row(revision, &stub).map_err(unreadable)?)
                 }
-                stored => f(at, &scan.row(stored).map_err(unreadable)?),
+                stored => f(at, scan.row(stored, &mut buffer).map_err(unreadable)?),
             }
         })
     }

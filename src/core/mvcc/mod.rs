@@ -3,6 +3,7 @@
 //! ```text
 //! Store    the single writer: transactions, buckets, compaction, batches     store.rs txn.rs compact.rs
 //! View     an immutable snapshot at one revision, for readers on any thread  view.rs pages.rs
+//!          reads many rows in the order of the file                          many.rs gathered.rs
 //!          the hashes of its history                                         hash.rs digests.rs revisions.rs
 //!          the revisions that a new history has skipped                      skipped.rs
 //! Index    key -> generations of revisions, used by Store and View           index/ key_index.rs sorter.rs
@@ -36,6 +37,7 @@ mod defrag;
 mod digests;
 mod findings;
 pub mod folders;
+mod gathered;
 mod hash;
 mod index;
 mod key_index;
@@ -73,14 +75,15 @@ pub(crate) use damage::{BadBytes, BadReads};
 pub(crate) use defrag::Reopened;
 pub use defrag::{Expendable, link_refusal};
 pub(crate) use findings::DamageSignal;
+pub(crate) use gathered::GatheredRows;
 pub use hash::HashKv;
 pub(crate) use hash::Survivors;
 pub(crate) use index::{Changes, IndexedChange, Meters, Reach, Span};
 pub use index::{Meter, Size};
 pub use layout::is_store;
-pub(crate) use many::Gathered;
 pub use mended::{LostRows, Unmendable};
 pub use overlay::{Bucket, BucketEntry};
+pub(crate) use row::damaged_row;
 pub(crate) use row::fields_of;
 pub(crate) use row::parse_row_key;
 pub(crate) use row::without_value;

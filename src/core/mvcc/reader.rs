@@ -164,14 +164,16 @@ impl Reader {
         let mut scan = self.values.scan();
         self.for_each_stored(from, upto, |revision, stored| {
             let value = match Stored::parse(stored) {
-                Stored::Stub(stub) if header(stub.header).is_some_and(|row| !is_needed(row.key)) => stub.header.into(),
-                stored => scan.row(stored).unwrap_or_else(|_| {
+                Stored::Stub(stub) if header(stub.header).is_some_and(|row| !is_needed(row.key)) => {
+                    stub.header.to_vec()
+                }
+                stored => scan.owned_row(stored).unwrap_or_else(|_| {
                     self.suspect(Place::Row(revision));
                     into.unreadable.push(into.rows.len());
-                    stored.head().into()
+                    stored.head().to_vec()
                 }),
             };
-            Ok(into.push(Row { revision, value: value.into_owned().into() }))
+            Ok(into.push(Row { revision, value: value.into() }))
         })
     }
 

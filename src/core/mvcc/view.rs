@@ -211,7 +211,7 @@ impl View {
     pub fn rows_within(&self, from: Revision, limit: usize, limit_bytes: usize) -> Result<Rows, Error> {
         let mut found = self.rows_for(from, limit, limit_bytes, |_| true)?;
         for at in std::mem::take(&mut found.unreadable) {
-            found.rows[at].value = self.with_row(found.rows[at].revision, Bytes::copy_from_slice)?;
+            found.rows[at].value = self.row(found.rows[at].revision)?;
         }
         Ok(found)
     }
@@ -294,10 +294,31 @@ impl View {
         self.with_stored(revision, |stored| self.unpacked(revision, stored, f))?
     }
 
-    /// A copy of that row. `None` if it has more than `most_bytes`: then its value is not read.
+    /// Unpacks that row to the end of `out`. After an error, a part of it may be there.
+    pub(crate) fn append_row(&self, revision: Revision, out: &mut Vec<u8>) -> Result<(), Error> {
+        let appended = self.with_stored(revision, |stored| match stored {
+            Stored::Stub(stub) => self.base.reader.values().append(&stub, out),
+            Stored::Row(row) => {
+                out.extend_from_slice(row);
+                Ok(())
+            }
+        })?;
+        appended.map_err(|error| self.explain(revision, error))
+    }
+
+    /// That row, for the caller to keep.
+    pub(crate) fn row(&self, revision: Revision) -> Result<Bytes, Error> {
+        self.base.row(revision).map_err(|error| self.explain(revision, error))
+    }
+
+    /// Like [`View::row`], but `None` if it has more than `most_bytes`: then its value is not read.
     pub(crate) fn row_within(&self, revision: Revision, most_bytes: usize) -> Result<Option<Bytes>, Error> {
-        let copy = |stored: Stored<'_>| self.unpacked(revision, stored, Bytes::copy_from_slice);
-        self.with_stored(revision, |stored| (stored.row_len() <= most_bytes).then(|| copy(stored)).transpose())?
+        let read = |stored: Stored<'_>| match stored {
+            Stored::Stub(stub) => self.base.reader.values().row(revision, &stub),
+            Stored::Row(row) => Ok(Bytes::copy_from_slice(row)),
+        };
+        let row = self.with_stored(revision, |stored| (stored.row_len() <= most_bytes).then(|| read(stored)))?;
+        row.transpose().map_err(|error| self.explain(revision, error))
     }
 
     pub(super) fn unpacked<T>(

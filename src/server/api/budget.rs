@@ -2,8 +2,8 @@
 //!
 //! There are four independent pools, so that one kind of read cannot exhaust the memory of another:
 //!
-//! * `buffered`: chunks of long ranges that are read before the client can take them. No request waits for this
-//!   pool: if a chunk does not fit, it is dropped and read again later.
+//! * `buffered`: the gathered rows of long answers, as the file has them. No request waits for this pool: without it,
+//!   an answer gathers few rows at a time.
 //! * `whole`: the answers of txns, and of deletions that return the deleted pairs. One that is larger than its permit
 //!   is not held as a whole, but sent in chunks.
 //! * `single_key`: answers that concern only one key. They need a permit only on a connection with many open
@@ -15,8 +15,8 @@
 //! pool from which it holds memory already. So requests cannot deadlock. Waiting requests take turns by caller.
 //! One that waits for longer than the request timeout is refused.
 //!
-//! Long ranges are not assembled in memory. The server selects the rows, then sends their stored bytes in chunks, as
-//! fast as the client reads. Up to 64 MiB of a response stay in memory; the rest is read again when it is due.
+//! Long ranges are not assembled in memory. The server selects the rows, then unpacks them into chunks, as
+//! fast as the client reads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +45,9 @@ const REVISION_BYTES: u64 = 16;
 const SORTED_ROW_BYTES: u64 = 96;
 /// A page up to this size is taken to be full, because counting the rest of a list takes longer than reading it.
 const PAGE_ROWS: usize = 16_384;
+/// So many long answers at a time are unpacked by the threads of their connections, which saves two wake-ups for each
+/// chunk. The others take turns on the blocking pool, so that they do not delay short requests.
+const INLINE_ANSWERS: u64 = 2;
 /// An answer that is held whole takes twice its size, because it is in memory as a message and in its encoded form.
 const WHOLE_FACTOR: u64 = 2;
 
@@ -54,6 +57,7 @@ pub struct Budget {
     whole: Turns,
     single_key: Turns,
     selections: Turns,
+    inline_answers: Turns,
     /// How long a request waits for memory before it is refused.
     limit: Duration,
 }
@@ -65,10 +69,23 @@ pub struct Permit(Option<Box<Held>>, Option<Expected>);
 impl Budget {
     pub fn new(limit: Duration) -> Arc<Budget> {
         let pool = || Turns::new(POOL_BYTES);
-        Arc::new(Budget { buffered: pool(), whole: pool(), single_key: pool(), selections: pool(), limit })
+        let inline_answers = Turns::new(INLINE_ANSWERS);
+        Arc::new(Budget {
+            buffered: pool(),
+            whole: pool(),
+            single_key: pool(),
+            selections: pool(),
+            inline_answers,
+            limit,
+        })
     }
 
-    /// Acquires memory for a chunk of a long range; `None` if the pool is exhausted.
+    /// See [`INLINE_ANSWERS`].
+    pub(super) fn inline_turn(&self) -> Option<Held> {
+        self.inline_answers.try_take(1)
+    }
+
+    /// Acquires memory for the rows of a long answer; `None` if the pool is exhausted.
     pub(crate) fn buffered(&self, bytes: usize) -> Option<Permit> {
         Some(Permit(Some(self.buffered.try_take(bytes as u64)?.into()), None))
     }

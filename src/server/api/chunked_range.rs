@@ -1,25 +1,26 @@
-//! Answers that are too long to be held in memory: they are read from the view in chunks, as fast as the
-//! client takes them.
+//! Answers that are too long to be held in memory. Their rows are unpacked into chunks while the client takes them.
 //!
-//! A unary gRPC answer is a single message that begins with its length. So every row must be read before the first
-//! byte is sent. The encoded rows stay in memory as far as the memory budget allows. Of the other rows, only the
-//! revisions and the total length stay in memory; these rows are read a second time once the client has taken all
-//! rows before them. So a client that does not read its answer occupies only the memory of its permits and of one
-//! more chunk, however long the answer is. [`range::select`] decides which rows are in the answer.
+//! A gRPC message begins with its length, which the store knows without reading large values. A chunk is made when the
+//! one before has left, so the allocator hands out the same few buffers, and they stay in the processor's cache. A
+//! client that does not read its answer occupies only the memory of its permits and of one chunk.
+//!
+//! If a row cannot be read, and no peer sends it in time, the answer ends with an error. A client that has received a
+//! part of the message may then report only that the message is incomplete.
 
 use std::collections::VecDeque;
-use std::future::Future;
+use std::convert::identity;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
 use axum::response::Response;
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
+use futures_util::future::BoxFuture;
 use http::HeaderMap;
 use http_body::Frame;
 use lockstep_core::member::apply::Deferred;
-use lockstep_core::member::apply::outline::{CHUNK_BYTES, Outline, Rows};
+use lockstep_core::member::apply::outline::{CHUNK_BYTES, ChunkSource, Outline, Rows};
 use lockstep_core::member::apply::range::{self, Selection};
 use lockstep_core::member::fair::work;
 use lockstep_core::mvcc::View;
@@ -34,23 +35,10 @@ use super::held_view::HeldView;
 use super::reader::{Reader, excess_status};
 use super::store_status;
 use crate::connection::limits::exhausted;
-use crate::pool::blocking::{BlockingJob, Share, run_in_turn};
+use crate::pool::turns::Held;
 
-/// Once the buffered chunks of one answer have this total size, its other chunks are not buffered.
-const KEPT_BYTES: usize = 64 << 20;
 /// The maximum length of a message in grpc-go.
 const MESSAGE_LIMIT_BYTES: u64 = i32::MAX as u64;
-
-/// What is still to be read of an answer.
-struct Rest {
-    view: HeldView,
-    reader: Reader,
-    outline: Outline,
-    /// What the client is told if a row cannot be read.
-    failure: fn(Error) -> Status,
-    /// For the memory of `outline`.
-    _permit: Permit,
-}
 
 /// The body of an answer. It replaces the body that tonic would make from a complete message.
 pub(super) struct LongAnswer {
@@ -61,15 +49,81 @@ pub(super) struct LongAnswer {
 
 /// What the body sends after the chunks in `ready`.
 enum Later {
-    Rows(Box<Rest>),
-    Reading(BlockingJob<(Box<Rest>, Result<Bytes, Error>)>),
+    Chunk(BoxFuture<'static, Result<(Bytes, Later), Status>>),
     Trailers(Status),
     Nothing,
 }
 
+/// What is still to be read of an answer.
+struct Rest {
+    view: HeldView,
+    reader: Reader,
+    /// The source, and the chunk that it is filling. An attempt that fails leaves both to the next one.
+    progress: Arc<Mutex<(Box<dyn ChunkSource + Send>, Vec<u8>)>>,
+    /// Makes the error for the client of that of a read.
+    failure: fn(Status) -> Status,
+    /// Allows to make chunks on the thread of the connection.
+    inline_turn: Option<Held>,
+    /// For the memory of the source.
+    _permit: Permit,
+}
+
+impl Rest {
+    fn later(self) -> Later {
+        let failure = self.failure;
+        Later::Chunk(Box::pin(async move { self.next_chunk().await.map_err(failure) }))
+    }
+
+    async fn next_chunk(mut self) -> Result<(Bytes, Later), Status> {
+        let (reader, progress) = (self.reader.clone(), self.progress.clone());
+        let room = progress.lock().0.next_rows().and_then(|rows| reader.room_for(rows));
+        let gathered_bytes = room.as_ref().map(|room| room.bytes);
+        let room = Mutex::new(room);
+        let fill = move |view: &Arc<View>| {
+            let (source, chunk) = &mut *progress.lock();
+            if let Some((rows, room)) = source.next_rows().zip(room.lock().take()) {
+                room.gather(rows, view)?;
+            }
+            source.fill(view, chunk)
+        };
+        if self.inline_turn.is_none() {
+            self.inline_turn = reader.budget.inline_turn();
+        }
+        let is_last = if self.inline_turn.is_some() && gathered_bytes.is_none() {
+            // The other calls of this thread go first.
+            tokio::task::yield_now().await;
+            reader.few(self.view.get(), fill).await?
+        } else {
+            let cost = CHUNK_BYTES + gathered_bytes.unwrap_or(0);
+            reader.read(cost as u64, self.view.get(), fill).await?.map_err(store_status)?
+        };
+        let chunk = std::mem::take(&mut self.progress.lock().1).into();
+        Ok((chunk, if is_last { Later::ok() } else { self.later() }))
+    }
+}
+
+impl Later {
+    fn ok() -> Later {
+        Later::Trailers(Status::ok(""))
+    }
+}
+
 impl LongAnswer {
-    /// Selects the rows of the answer, and reads as many of them as the budget allows. `permit` provides the memory
-    /// for the selection. The inner error refuses an answer that is too long for a gRPC message. Blocks the thread.
+    /// Sends what `source` reads from `view`. `permit` provides the memory of the source.
+    pub(super) fn of_source(
+        reader: &Reader,
+        view: HeldView,
+        source: impl ChunkSource + Send + 'static,
+        permit: Permit,
+        failure: fn(Status) -> Status,
+    ) -> LongAnswer {
+        let progress = Arc::new(Mutex::new((Box::new(source) as _, Vec::new())));
+        let rest = Rest { view, reader: reader.clone(), progress, failure, inline_turn: None, _permit: permit };
+        LongAnswer { ready: VecDeque::new(), later: rest.later() }
+    }
+
+    /// Selects the rows of the answer, and reads its first chunk. `permit` provides the memory for the selection. The
+    /// inner error refuses an answer that is too long for a gRPC message. Blocks the thread.
     pub(super) fn prepare(
         reader: &Reader,
         mut permit: Permit,
@@ -78,45 +132,34 @@ impl LongAnswer {
     ) -> Result<Result<LongAnswer, Status>, Error> {
         let Selection { revisions, more, count, rev } = range::select(&view, &request)?;
         permit.shrink_to_rows(revisions.len());
-        let head = pb::RangeResponse { header: reader.node.header(rev), ..Default::default() }.encode_to_vec();
-        let tail = pb::RangeResponse { more, count, ..Default::default() };
         let mut rows = Rows::of_range(request, revisions);
-        let (mut ready, mut kept) = (VecDeque::new(), 0);
-        while kept < KEPT_BYTES && !rows.is_read() {
-            // The chunks take the place of the gathered rows, and need the connection's share for that.
-            if let Some((bytes, (permit, _))) = reader.room_for(&rows) {
-                rows.gather(&view, bytes, permit);
-            }
-            let (at, mut chunk) = (rows.at, BytesMut::new());
-            rows.read(&view, &mut chunk)?;
-            // The permit is acquired after the read, because the chunk's size is not known earlier. Without a
-            // permit the chunk is dropped, and read again later.
-            let Some(permit) = reader.buffer(chunk.len()) else {
-                rows.at = at;
-                break;
-            };
-            kept += chunk.len();
-            ready.push_back(charged(chunk.freeze(), permit));
+        if let Some(room) = reader.room_for(&rows) {
+            room.gather(&mut rows, &view)?;
         }
-        rows.release();
-        let is_whole = rows.is_read();
-        let mut outline = Outline::of_range(&view, rows, &tail)?;
-        let len = (head.len() + kept) as u64 + outline.encoded_bytes();
-        if let Err(refusal) = check_length(len) {
-            return Ok(Err(refusal));
+        let rest = pb::RangeResponse { header: reader.node.header(rev), more, count, kvs: Vec::new() };
+        let outline = Outline::of_range(&view, rows, &rest)?;
+        match check_length(outline.encoded_bytes()) {
+            Ok(()) => LongAnswer::begin(reader, reader.hold(view), outline, &mut permit, identity).map(Ok),
+            Err(refusal) => Ok(Err(refusal)),
         }
-        let mut first = framed(len, head.len());
-        first.put_slice(&head);
-        ready.push_front(first.freeze());
-        if is_whole {
-            // The tail may be empty. Then it is not sent, because clients that use h2 close a connection on which
-            // they have received too many empty frames.
-            ready.extend(Some(outline.chunk(&view)?).filter(|tail| !tail.is_empty()));
-            return Ok(Ok(LongAnswer { ready, later: Later::Trailers(Status::ok("")) }));
+    }
+
+    /// Reads the first chunk at once, so that a short answer fails before it has begun, with an error that each client
+    /// shows. Takes the permit on success.
+    fn begin(
+        reader: &Reader,
+        mut view: HeldView,
+        mut outline: Outline,
+        permit: &mut Permit,
+        failure: fn(Status) -> Status,
+    ) -> Result<LongAnswer, Error> {
+        let mut first = Vec::new();
+        begin_message(outline.encoded_bytes(), &mut first);
+        if outline.fill(&view.get(), &mut first)? {
+            return Ok(LongAnswer::ready(first.into()));
         }
-        let rest =
-            Rest { view: reader.hold(view), reader: reader.clone(), outline, failure: store_status, _permit: permit };
-        Ok(Ok(LongAnswer { ready, later: Later::Rows(Box::new(rest)) }))
+        let rest = LongAnswer::of_source(reader, view, outline, std::mem::take(permit), failure);
+        Ok(LongAnswer { ready: [first.into()].into(), ..rest })
     }
 
     /// Like [`LongAnswer::prepare`], for a txn or deletion whose rows do not fit into `permit`. `view` must have these
@@ -126,7 +169,7 @@ impl LongAnswer {
         view: HeldView,
         permit: &mut Permit,
         answer: &Deferred,
-        failure: fn(Error) -> Status,
+        failure: fn(Status) -> Status,
     ) -> Result<Result<LongAnswer, Status>, Error> {
         let rows = work::of_deferred(answer, reader.node.txn_limits).map_err(excess_status);
         let check_returned = |_| check_length(work::returned_by_deferred(answer));
@@ -137,15 +180,17 @@ impl LongAnswer {
             reader.node.fill(&mut header);
             header
         })?;
-        Ok(check_length(outline.encoded_bytes()).and_then(|()| {
+        let admitted = check_length(outline.encoded_bytes()).and_then(|()| {
             match outline.memory_bytes() as u64 {
                 bytes if bytes <= permit.bytes() + FREE_BYTES => permit.shrink_to(bytes),
                 bytes => *permit = reader.budget.buffered(bytes as usize).ok_or_else(exhausted)?,
             }
-            let ready = [framed(outline.encoded_bytes(), 0).freeze()].into();
-            let rest = Rest { view, reader: reader.clone(), outline, failure, _permit: std::mem::take(permit) };
-            Ok(LongAnswer { ready, later: Later::Rows(Box::new(rest)) })
-        }))
+            Ok(())
+        });
+        match admitted {
+            Ok(()) => LongAnswer::begin(reader, view, outline, permit, failure).map(Ok),
+            Err(refusal) => Ok(Err(refusal)),
+        }
     }
 
     /// Encodes an answer that exists as a complete message. `permit` provides the memory for that message. Blocks
@@ -162,7 +207,7 @@ impl LongAnswer {
         // message.
         let ready = (0..bytes.len()).step_by(CHUNK_BYTES).map(|at| bytes.slice(at..bytes.len().min(at + CHUNK_BYTES)));
         let ready = ready.collect();
-        Ok(LongAnswer { ready, later: Later::Trailers(Status::ok("")) })
+        Ok(LongAnswer { ready, later: Later::ok() })
     }
 
     /// The length of the message. Nothing may have been sent yet.
@@ -172,7 +217,7 @@ impl LongAnswer {
 
     /// An answer that is encoded already, with its prefix of gRPC.
     pub(super) fn ready(message: Bytes) -> LongAnswer {
-        LongAnswer { ready: [message].into(), later: Later::Trailers(Status::ok("")) }
+        LongAnswer { ready: [message].into(), later: Later::ok() }
     }
 
     /// The answer that a response carries.
@@ -180,10 +225,14 @@ impl LongAnswer {
         response.extensions_mut().remove::<Substitute>()?.0.lock().take()
     }
 
-    /// Returns a response with an empty message for tonic. The response's extensions carry this answer to
-    /// [`substitute_body`].
     pub(super) fn into_response<M: Default>(self) -> tonic::Response<M> {
-        let mut response = tonic::Response::new(M::default());
+        self.in_place_of(M::default())
+    }
+
+    /// Returns a response with an empty message or stream for tonic. The response's extensions carry this answer to
+    /// [`substitute_body`].
+    pub(super) fn in_place_of<M>(self, empty: M) -> tonic::Response<M> {
+        let mut response = tonic::Response::new(empty);
         response.extensions_mut().insert(Substitute(Arc::new(Mutex::new(Some(self)))));
         response
     }
@@ -192,47 +241,22 @@ impl LongAnswer {
         if let Some(chunk) = self.ready.pop_front() {
             return Poll::Ready(Some(Frame::data(chunk)));
         }
-        loop {
-            match std::mem::replace(&mut self.later, Later::Nothing) {
-                Later::Rows(mut rest) => {
-                    let room = rest.outline.next_rows().and_then(|rows| rest.reader.room_for(rows));
-                    let cost = CHUNK_BYTES + room.as_ref().map_or(0, |(bytes, _)| *bytes);
-                    let share = Share { flow: rest.reader.flow, cost: cost as u64 };
-                    self.later = Later::Reading(run_in_turn(share, move || {
-                        let view = rest.view.get();
-                        if let Some((rows, (bytes, permit))) = rest.outline.next_rows().zip(room) {
-                            rows.gather(&view, bytes, permit);
-                        }
-                        let chunk = rest.outline.chunk(&view);
-                        (rest, chunk)
-                    }));
-                }
-                Later::Reading(mut reading) => {
-                    let Poll::Ready(read) = Pin::new(&mut reading).poll(cx) else {
-                        self.later = Later::Reading(reading);
-                        return Poll::Pending;
-                    };
-                    match read {
-                        Ok((_, Ok(chunk))) if chunk.is_empty() => self.later = Later::Trailers(Status::ok("")),
-                        Ok((rest, Ok(chunk))) => {
-                            self.later = Later::Rows(rest);
-                            return Poll::Ready(Some(Frame::data(chunk)));
-                        }
-                        Ok((rest, Err(error))) => self.later = Later::Trailers((rest.failure)(error)),
-                        Err(lost) => {
-                            self.later = Later::Trailers(Status::internal(format!("the read did not complete: {lost}")))
-                        }
-                    }
-                }
-                Later::Trailers(status) => {
-                    let mut trailers = HeaderMap::new();
-                    // This cannot fail: the statuses here are plain text.
-                    let _ = status.add_header(&mut trailers);
-                    return Poll::Ready(Some(Frame::trailers(trailers)));
-                }
-                Later::Nothing => return Poll::Ready(None),
+        while let Later::Chunk(reading) = &mut self.later {
+            let chunk;
+            (chunk, self.later) =
+                ready!(reading.as_mut().poll(cx)).unwrap_or_else(|status| (Bytes::new(), Later::Trailers(status)));
+            // Clients that use h2 close a connection on which they have received too many empty frames.
+            if !chunk.is_empty() {
+                return Poll::Ready(Some(Frame::data(chunk)));
             }
         }
+        let Later::Trailers(status) = std::mem::replace(&mut self.later, Later::Nothing) else {
+            return Poll::Ready(None);
+        };
+        let mut trailers = HeaderMap::new();
+        // This cannot fail: the statuses here are plain text.
+        let _ = status.add_header(&mut trailers);
+        Poll::Ready(Some(Frame::trailers(trailers)))
     }
 }
 
@@ -258,19 +282,16 @@ pub(super) fn check_length(bytes: u64) -> Result<(), Status> {
 
 /// A message with its header. `len` is its encoded length.
 pub(super) fn encoded(message: &impl Message, len: usize) -> Bytes {
-    let mut bytes = framed(len as u64, len);
-    // Encoding cannot fail, because a `BytesMut` grows as needed.
-    let _ = message.encode(&mut bytes);
-    bytes.freeze()
+    let mut bytes = Vec::with_capacity(5 + len);
+    begin_message(len as u64, &mut bytes);
+    message.encode_raw(&mut bytes);
+    bytes.into()
 }
 
-/// The header of an uncompressed gRPC message, in a buffer with capacity for `more` bytes after it.
-fn framed(len: u64, more: usize) -> BytesMut {
-    let mut bytes = BytesMut::with_capacity(5 + more);
-    bytes.put_u8(0);
-    // [`check_length`] has checked that `len` is below 2^31.
-    bytes.put_u32(len as u32);
-    bytes
+/// Appends the header of an uncompressed gRPC message, whose length is below 2^31.
+pub(super) fn begin_message(len: u64, out: &mut Vec<u8>) {
+    out.put_u8(0);
+    out.put_u32(len as u32);
 }
 
 /// Carries an answer through tonic, as an extension of the response.

@@ -1,9 +1,12 @@
 //! `etcdserverpb.KV`: reads from a view, writes through the log.
 
+use std::convert::identity;
 use std::sync::Arc;
 use std::time::Instant;
 
 use lockstep_core::member::apply::command::Command;
+use lockstep_core::member::apply::outline::Rows;
+use lockstep_core::member::apply::range::Selection;
 use lockstep_core::member::apply::{Response as Applied, kv, range, txn};
 use lockstep_core::member::check;
 use lockstep_core::member::error::EtcdError;
@@ -20,7 +23,7 @@ use super::asked::Asked;
 use super::budget::{self, Budget, Permit};
 use super::chunked_range::LongAnswer;
 use super::damage::revealed;
-use super::range_stream::RangeStream;
+use super::range_stream::RangeMessages;
 use super::reader::{Reader, TxnAnswer, excess_status, read_from};
 use super::{status, store_status};
 use crate::auth::caller::{Caller, Source};
@@ -51,9 +54,10 @@ impl kv_server::Kv for Kv {
         self.answer_range(&source, request).await
     }
 
-    type RangeStreamStream = RangeStream;
+    /// A [`LongAnswer`] takes its place.
+    type RangeStreamStream = tokio_stream::Empty<Result<pb::RangeStreamResponse, Status>>;
 
-    async fn range_stream(&self, request: Request<pb::RangeRequest>) -> Answer<RangeStream> {
+    async fn range_stream(&self, request: Request<pb::RangeRequest>) -> Answer<Self::RangeStreamStream> {
         let caller = self.node.admit(&request).await?;
         let (ref source, request) = taken_apart(request);
         let mut asked =
@@ -71,11 +75,14 @@ impl kv_server::Kv for Kv {
             let request = request.clone();
             move |view: &Arc<View>| Ok((range::select(view, &request)?, view.clone()))
         };
-        let (selection, view) = reader.read(cost, view, select).await?.map_err(store_status)?;
-        permit.shrink_to_rows(selection.revisions.len());
+        let (Selection { revisions, more, count, rev }, view) =
+            reader.read(cost, view, select).await?.map_err(store_status)?;
+        permit.shrink_to_rows(revisions.len());
         asked.end();
-        let view = reader.hold(view);
-        Ok(Response::new(RangeStream::new(reader, asked, view, request, selection, permit)))
+        let last = pb::RangeResponse { header: self.node.header(rev), more, count, kvs: Vec::new() };
+        let messages = RangeMessages::new(asked, Rows::of_range(request, revisions), last, self.node.max_request_bytes);
+        let answer = LongAnswer::of_source(&reader, reader.hold(view), messages, permit, identity);
+        Ok(answer.in_place_of(tokio_stream::empty()))
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Answer<pb::PutResponse> {
@@ -417,7 +424,8 @@ impl Kv {
         self.view(txn::is_serializable(&request), &span).await?;
         let permit = self.admit(asked, clear()?, source.account(), command).await?;
         let (view, clearance) = (self.view(true, &None).await?, clear()?);
-        let (view, memory_bytes) = (view.open(clearance), self.whole_bytes(source, &permit));
+        let view = view.open(clearance);
+        let memory_bytes = if takes_body(source) { SHORT_RANGE_BYTES as u64 } else { u64::MAX };
         let _reading = span.as_ref().map(|span| span.begin("read"));
         asked.reading.get_or_init(Instant::now);
         let answer = self.reader(asked, clearance).txn(view, request, permit, memory_bytes).await;

@@ -1,117 +1,86 @@
 //! `KV.RangeStream`: a range as a stream of small answers, all of the same revision.
 //!
 //! The first answer has at most ten keys. This limit is then doubled or halved to keep the size of each answer near
-//! `--max-request-bytes`. As in etcd 3.7, only the last answer has the header, `more` and `count`. Each answer is
-//! read from the store while the previous one is being sent.
+//! `--max-request-bytes`. As in etcd 3.7, only the last answer has the header, `more` and `count`.
 
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-
-use bytes::Bytes;
-use lockstep_core::member::apply::outline::Rows;
-use lockstep_core::member::apply::range::Selection;
-use lockstep_core::mvcc::decode_row;
+use lockstep_core::member::apply::outline::{ChunkSource, Rows, begin_field};
+use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Error;
 use lockstep_proto::etcdserverpb as pb;
 use prost::Message;
-use tonic::Status;
 
 use super::asked::Asked;
-use super::budget::Permit;
-use super::held_view::HeldView;
-use super::reader::Reader;
-use super::store_status;
-use crate::pool::blocking::{BlockingJob, Share, run_in_turn};
+use super::chunked_range::begin_message;
 
-const FIRST_CHUNK_KEYS: usize = 10;
-/// A chunk ends at so many times `--max-request-bytes`, because large values may follow many small ones.
-const LONGEST_CHUNK: usize = 16;
+const FIRST_MESSAGE_KEYS: usize = 10;
+/// A message ends at so many times `--max-request-bytes`, because large values may follow many small ones.
+const LONGEST_MESSAGE: usize = 16;
+/// The number of the field `range_response` in `RangeStreamResponse`.
+const RANGE_RESPONSE: u32 = 1;
 
-/// The stream of answers. One chunk at a time is read, on the blocking pool.
-pub(crate) struct RangeStream {
-    /// The read of the next chunk; `None` after the last chunk.
-    next: Option<BlockingJob<Step>>,
-}
-
-type Step = Result<(pb::RangeResponse, Option<Box<Chunks>>), Error>;
-
-struct Chunks {
-    reader: Reader,
+/// The encoded messages of a stream.
+pub(super) struct RangeMessages {
     asked: Asked<'static>,
-    view: HeldView,
     rows: Rows,
-    /// The fields of the last answer.
+    /// The fields of the last message beside its rows.
     last: pb::RangeResponse,
-    keys: usize,
-    /// The permit for the memory of `rows`.
-    _permit: Permit,
+    max_keys: usize,
+    target_bytes: usize,
+    /// If a message has begun: the number of rows that come after it.
+    left_after: Option<usize>,
 }
 
-impl RangeStream {
-    /// `selection` must have been made on `view`.
+impl RangeMessages {
     pub(super) fn new(
-        reader: Reader,
         asked: Asked<'static>,
-        view: HeldView,
-        request: pb::RangeRequest,
-        Selection { revisions, more, count, rev }: Selection,
-        permit: Permit,
-    ) -> RangeStream {
-        let last = pb::RangeResponse { header: reader.node.header(rev), more, count, kvs: Vec::new() };
-        let rows = Rows::of_range(request, revisions);
-        let chunks = Chunks { reader, asked, view, rows, last, keys: FIRST_CHUNK_KEYS, _permit: permit };
-        RangeStream { next: Some(start(Box::new(chunks))) }
+        rows: Rows,
+        last: pb::RangeResponse,
+        target_bytes: usize,
+    ) -> RangeMessages {
+        RangeMessages { asked, rows, last, max_keys: FIRST_MESSAGE_KEYS, target_bytes, left_after: None }
+    }
+
+    /// Appends what precedes the rows of the next message. Returns the number of rows that come after that message.
+    fn begin(&mut self, view: &View, chunk: &mut Vec<u8>) -> Result<usize, Error> {
+        let max_bytes = self.target_bytes.saturating_mul(LONGEST_MESSAGE).min(1 << 30);
+        let (count, row_bytes) = self.rows.measure_next(view, self.max_keys, max_bytes)?;
+        let left_after = self.rows.left() - count;
+        let bytes = row_bytes + if left_after == 0 { self.last.encoded_len() } else { 0 };
+        self.asked.count_bytes(bytes);
+        begin_message((1 + prost::length_delimiter_len(bytes) + bytes) as u64, chunk);
+        begin_field(RANGE_RESPONSE, bytes as u64, chunk);
+        if left_after == 0 {
+            pb::RangeResponse { header: self.last.header.take(), ..Default::default() }.encode_raw(chunk);
+        }
+        if bytes < self.target_bytes / 2 && count == self.max_keys {
+            self.max_keys *= 2;
+        } else if bytes > self.target_bytes.saturating_mul(2) {
+            self.max_keys = (self.max_keys / 2).max(1);
+        }
+        Ok(left_after)
     }
 }
 
-fn start(mut chunks: Box<Chunks>) -> BlockingJob<Step> {
-    // The first chunks are too few keys to tell the size of the others.
-    let room = (chunks.keys > 8 * FIRST_CHUNK_KEYS).then(|| chunks.reader.room_for(&chunks.rows)).flatten();
-    let cost = chunks.reader.node.max_request_bytes + room.as_ref().map_or(0, |(bytes, _)| *bytes);
-    run_in_turn(Share { flow: chunks.asked.flow, cost: cost as u64 }, move || {
-        if let Some((bytes, permit)) = room {
-            chunks.rows.gather(&chunks.view.get(), bytes, permit);
-        }
-        chunks.chunk()
-    })
-}
-
-impl Chunks {
-    fn chunk(mut self: Box<Self>) -> Step {
-        let (mut chunk, mut bytes, target) = (pb::RangeResponse::default(), 0, self.reader.node.max_request_bytes);
-        self.rows.each(&self.view.get(), |revision, row| {
-            chunk.kvs.push(decode_row(revision, Bytes::copy_from_slice(row))?);
-            bytes += row.len();
-            Ok(chunk.kvs.len() < self.keys && bytes / LONGEST_CHUNK < target)
-        })?;
-        let size = chunk.encoded_len();
-        self.asked.count_bytes(size);
-        if self.rows.is_read() {
-            return Ok((pb::RangeResponse { kvs: chunk.kvs, ..self.last }, None));
-        }
-        if size < target / 2 {
-            self.keys *= 2;
-        } else if size > target.saturating_mul(2) {
-            self.keys = (self.keys / 2).max(1);
-        }
-        Ok((chunk, Some(self)))
+impl ChunkSource for RangeMessages {
+    fn next_rows(&mut self) -> Option<&mut Rows> {
+        Some(&mut self.rows)
     }
-}
 
-impl tokio_stream::Stream for RangeStream {
-    type Item = Result<pb::RangeStreamResponse, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Some(reading) = &mut self.next else { return Poll::Ready(None) };
-        let read = ready!(Pin::new(reading).poll(cx));
-        self.next = None;
-        Poll::Ready(Some(match read {
-            Ok(Ok((chunk, rest))) => {
-                self.next = rest.map(start);
-                Ok(pb::RangeStreamResponse { range_response: Some(chunk) })
-            }
-            Ok(Err(error)) => Err(store_status(error)),
-            Err(lost) => Err(Status::internal(format!("the read did not complete: {lost}"))),
-        }))
+    /// A chunk ends with its message, so an error cannot take a complete message with it.
+    fn fill(&mut self, view: &View, chunk: &mut Vec<u8>) -> Result<bool, Error> {
+        let left_after = match self.left_after {
+            Some(left_after) => left_after,
+            None => self.begin(view, chunk)?,
+        };
+        self.left_after = Some(left_after);
+        if !self.rows.read(view, left_after, chunk)? {
+            return Ok(false);
+        }
+        if left_after > 0 {
+            self.left_after = None;
+            return Ok(false);
+        }
+        std::mem::take(&mut self.last).encode_raw(chunk);
+        Ok(true)
     }
 }

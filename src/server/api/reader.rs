@@ -1,6 +1,7 @@
 //! The reads of a request that may take long or need much memory. They run on the blocking pool, in their caller's
 //! turn and within the memory budgets.
 
+use std::convert::identity;
 use std::sync::Arc;
 
 use lockstep_core::member::apply::command::Command;
@@ -52,18 +53,36 @@ impl TxnAnswer {
     }
 }
 
-impl Reader {
-    /// Memory for rows that are read before the client takes them: of the member, and of the connection.
-    pub(super) fn buffer(&self, bytes: usize) -> Option<(Permit, Option<Held>)> {
-        let of_connection = self.buffered.as_ref().map(|buffered| buffered.try_take(bytes as u64));
-        let permit = self.budget.buffered(bytes).filter(|_| !matches!(of_connection, Some(None)))?;
-        Some((permit, of_connection.flatten()))
-    }
+/// Memory for gathering rows: of the member, and of the connection.
+pub(super) struct GatherRoom {
+    pub(super) bytes: usize,
+    of_member: Permit,
+    of_connection: Option<Held>,
+}
 
+impl GatherRoom {
+    /// Gathers the next rows, and gives back the memory that they do not take.
+    pub(super) fn gather(mut self, rows: &mut Rows, view: &View) -> Result<(), StoreError> {
+        rows.gather(view, self.bytes, |used| {
+            self.of_member.shrink_to(used as u64);
+            self.of_connection.iter_mut().for_each(|held| held.shrink_to(used as u64));
+            self
+        })
+    }
+}
+
+impl Reader {
     /// As much as there is of the memory in which these rows want to be gathered.
-    pub(super) fn room_for(&self, rows: &Rows) -> Option<(usize, (Permit, Option<Held>))> {
+    pub(super) fn room_for(&self, rows: &Rows) -> Option<GatherRoom> {
+        let take = |bytes: usize| {
+            let of_connection = match &self.buffered {
+                Some(buffered) => Some(buffered.try_take(bytes as u64)?),
+                None => None,
+            };
+            Some(GatherRoom { bytes, of_member: self.budget.buffered(bytes)?, of_connection })
+        };
         let wanted = rows.wanted_bytes()?;
-        [wanted, wanted / 2, wanted / 8].into_iter().find_map(|bytes| Some((bytes, self.buffer(bytes)?)))
+        [wanted, wanted / 2, wanted / 8].into_iter().find_map(take)
     }
 
     /// Reads a few rows: on this thread, unless that would wait for the disk.
@@ -164,10 +183,9 @@ impl Reader {
     pub(super) async fn long_answer(&self, answer: Box<Deferred>, mut permit: Permit) -> Result<LongAnswer, Status> {
         // This view has all rows of the answer, and unlike the answer's own views it delays no compaction.
         let view = HeldView::new(self.node.clone(), self.clearance, self.newest(), FOR_WRITES);
-        let lost = |error| answer_lost(store_status(error));
-        let made =
-            self.run(answer.cost(), move |reader| LongAnswer::deferred(reader, view, &mut permit, &answer, lost));
-        made.await?.map_err(lost)?.map_err(answer_lost)
+        let cost = answer.cost();
+        let made = self.run(cost, move |reader| LongAnswer::deferred(reader, view, &mut permit, &answer, answer_lost));
+        made.await?.map_err(store_status).flatten().map_err(answer_lost)
     }
 
     /// Answers a read-only txn, in chunks if its rows take more than `memory_bytes`.
@@ -189,7 +207,7 @@ impl Reader {
                 return Ok((Ok(TxnAnswer::Whole(response, std::mem::take(permit))), operations));
             }
             let (deferred, operations) = txn::txn_deferred(view, &request)?;
-            let answer = LongAnswer::deferred(&reader, reader.hold(view.clone()), permit, &deferred, store_status)?;
+            let answer = LongAnswer::deferred(&reader, reader.hold(view.clone()), permit, &deferred, identity)?;
             Ok((answer.map(TxnAnswer::Long), operations))
         };
         let (answer, operations) = self.read(cost, view, read).await?.map_err(kv_status)?;

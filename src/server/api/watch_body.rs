@@ -21,7 +21,7 @@ use super::stream_codec::FLUSH_BYTES;
 use super::watch::Frame;
 use crate::node::Node;
 
-/// Longer events are encoded in chunks, for each of their watchers.
+/// Longer events are encoded in chunks, even if several watchers share them.
 const WHOLE_BYTES: usize = 4 << 20;
 /// The number of the field `events` in `WatchResponse`.
 const EVENTS: u32 = 11;
@@ -52,22 +52,23 @@ impl<S> WatchBody<S> {
         let bytes = rest.encoded_len() + events.as_ref().map_or(0, |events| events.encoded_len());
         let too_long = |_| Status::resource_exhausted("a revision has more than 4 GiB of events; ask for fragments");
         let length = u32::try_from(bytes).map_err(too_long)?;
-        self.buffer.reserve(if bytes > WHOLE_BYTES { CHUNK_BYTES } else { 5 + bytes });
+        let is_shared = events.as_ref().is_some_and(|events| Arc::strong_count(events) > 1);
+        let is_long = bytes > if is_shared { WHOLE_BYTES } else { CHUNK_BYTES };
+        self.buffer.reserve(if is_long { CHUNK_BYTES + FLUSH_BYTES } else { 5 + bytes });
         self.buffer.put_u8(0);
         self.buffer.put_u32(length);
         rest.encode_raw(&mut self.buffer);
         match events {
-            Some(events) if bytes > WHOLE_BYTES || events.unread().is_some() => self.long = Some((events, 0)),
-            // If no other watcher shares these events, they are encoded directly into the response.
-            Some(events) if Arc::strong_count(&events) == 1 => events.message().encode_raw(&mut self.buffer),
-            Some(events) => self.buffer.put_slice(events.encoded()),
+            Some(events) if is_long || events.unread().is_some() => self.long = Some((events, 0)),
+            Some(events) if is_shared => self.buffer.put_slice(events.encoded()),
+            Some(events) => events.message().encode_raw(&mut self.buffer),
             None => {}
         }
         Ok(())
     }
 
     fn continue_long(&mut self, events: Arc<Events>, mut done: usize) -> Result<(), Status> {
-        self.buffer.reserve(CHUNK_BYTES + FLUSH_BYTES);
+        self.buffer.reserve((CHUNK_BYTES + FLUSH_BYTES).saturating_sub(self.buffer.len()));
         if let Some(unread) = events.unread() {
             let next =
                 self.node.encode_events(unread, done as i64, &mut self.buffer, CHUNK_BYTES).map_err(broken_off)?;
@@ -112,7 +113,10 @@ impl<S: Stream<Item = Result<Frame, Status>> + Unpin> http_body::Body for WatchB
             }
         }
         if !self.buffer.is_empty() {
-            return Poll::Ready(Some(Ok(http_body::Frame::data(self.buffer.split().freeze()))));
+            // What remains of a split buffer keeps its whole allocation, also while the stream is idle.
+            let is_large = self.buffer.capacity() > 2 * FLUSH_BYTES;
+            let data = if is_large { std::mem::take(&mut self.buffer) } else { self.buffer.split() };
+            return Poll::Ready(Some(Ok(http_body::Frame::data(data.freeze()))));
         }
         match &self.state {
             State::Open => Poll::Pending,

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::BufMut;
 use lockstep_proto::etcdserverpb::response_op::Response as Op;
 use lockstep_proto::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse};
 use lockstep_proto::etcdserverpb::{ResponseHeader, TxnResponse};
@@ -16,7 +16,7 @@ use crate::mvcc::View;
 use crate::mvcc::read::Error;
 use crate::tunable::Tunable;
 
-/// A chunk ends with the row that reaches this size.
+/// A chunk has at most this size, unless a single row is longer.
 pub const CHUNK_BYTES: usize = 256 << 10;
 pub(super) const CHUNK: Tunable = Tunable::new(CHUNK_BYTES, 40);
 
@@ -29,6 +29,16 @@ const OP_RANGE: u32 = 1;
 const OP_PUT: u32 = 2;
 const OP_DELETE: u32 = 3;
 const OP_TXN: u32 = 4;
+
+/// An encoded answer that is produced in chunks.
+pub trait ChunkSource {
+    /// The rows that come next, unless other fields come before them.
+    fn next_rows(&mut self) -> Option<&mut Rows>;
+
+    /// Appends the next bytes until the chunk is full. Returns whether they were the last ones. `view` may be newer
+    /// than the answer. After an error, a further call continues where this one has stopped.
+    fn fill(&mut self, view: &View, chunk: &mut Vec<u8>) -> Result<bool, Error>;
+}
 
 #[derive(Default)]
 pub struct Outline {
@@ -45,11 +55,10 @@ enum Part {
 type Reads<'a, 'b> = &'b mut dyn FnMut() -> Option<(&'a View, &'a RangeRequest)>;
 
 impl Outline {
-    /// The rest of the answer to a range. `tail` has the fields after the rows.
-    pub fn of_range(view: &View, rows: Rows, tail: &RangeResponse) -> Result<Outline, Error> {
+    /// The answer to a range. `rest` has the fields beside the rows.
+    pub fn of_range(view: &View, rows: Rows, rest: &RangeResponse) -> Result<Outline, Error> {
         let mut outline = Outline::default();
-        outline.rows(view, rows)?;
-        outline.fields(tail);
+        outline.range_response(view, rows, rest)?;
         Ok(outline)
     }
 
@@ -86,26 +95,6 @@ impl Outline {
         self.parts.iter().map(|part| size_of::<Part>() + bytes(part)).sum()
     }
 
-    /// The rows that come next, unless other fields come before them.
-    pub fn next_rows(&mut self) -> Option<&mut Rows> {
-        if let Part::Rows(rows) = self.parts.front_mut()? { Some(rows) } else { None }
-    }
-
-    /// The next bytes of the message; empty after the last ones. `view` may be newer than the answer.
-    pub fn chunk(&mut self, view: &View) -> Result<Bytes, Error> {
-        let mut chunk = BytesMut::new();
-        while chunk.len() < CHUNK.get()
-            && let Some(part) = self.parts.front_mut()
-        {
-            match part {
-                Part::Encoded(bytes) => chunk.put_slice(bytes),
-                Part::Rows(rows) => rows.read(view, &mut chunk)?,
-            }
-            self.parts.pop_front_if(|part| !matches!(part, Part::Rows(rows) if !rows.is_read()));
-        }
-        Ok(chunk.freeze())
-    }
-
     fn txn(&mut self, header: Option<ResponseHeader>, txn: &TxnResponse, reads: Reads<'_, '_>) -> Result<(), Error> {
         self.fields(&TxnResponse { header, succeeded: txn.succeeded, responses: Vec::new() });
         txn.responses.iter().try_for_each(|op| {
@@ -124,9 +113,14 @@ impl Outline {
     fn range(&mut self, reads: Reads<'_, '_>) -> Result<(), Error> {
         let Some((view, request)) = reads() else { return Ok(()) };
         let range::Selection { revisions, more, count, rev } = range::select(view, request)?;
-        self.fields(&RangeResponse { header: Some(kv::header(rev)), ..Default::default() });
-        self.rows(view, Rows::of_range(request.clone(), revisions))?;
-        self.fields(&RangeResponse { more, count, ..Default::default() });
+        let rest = RangeResponse { header: Some(kv::header(rev)), more, count, kvs: Vec::new() };
+        self.range_response(view, Rows::of_range(request.clone(), revisions), &rest)
+    }
+
+    fn range_response(&mut self, view: &View, rows: Rows, rest: &RangeResponse) -> Result<(), Error> {
+        self.fields(&RangeResponse { header: rest.header, ..Default::default() });
+        self.rows(view, rows)?;
+        self.fields(&RangeResponse { header: None, ..rest.clone() });
         Ok(())
     }
 
@@ -154,7 +148,6 @@ impl Outline {
         self.parts.push_back(Part::Encoded(bytes));
     }
 
-    /// Reads the rows for their length. So damage is found before the answer begins.
     fn rows(&mut self, view: &View, rows: Rows) -> Result<(), Error> {
         self.encoded_bytes += rows.encoded_bytes(view)?;
         self.parts.push_back(Part::Rows(Box::new(rows)));
@@ -162,7 +155,30 @@ impl Outline {
     }
 }
 
-pub(super) fn begin_field(field: u32, length: u64, out: &mut impl BufMut) {
+impl ChunkSource for Outline {
+    fn next_rows(&mut self) -> Option<&mut Rows> {
+        if let Part::Rows(rows) = self.parts.front_mut()? { Some(rows) } else { None }
+    }
+
+    fn fill(&mut self, view: &View, chunk: &mut Vec<u8>) -> Result<bool, Error> {
+        while let Some(part) = self.parts.front_mut() {
+            match part {
+                Part::Encoded(_) if chunk.len() >= CHUNK.get() => return Ok(false),
+                Part::Encoded(bytes) => chunk.extend_from_slice(bytes),
+                Part::Rows(rows) => {
+                    if !rows.read(view, 0, chunk)? {
+                        return Ok(false);
+                    }
+                }
+            }
+            self.parts.pop_front();
+        }
+        Ok(true)
+    }
+}
+
+/// Appends what precedes the `length` bytes of a field.
+pub fn begin_field(field: u32, length: u64, out: &mut impl BufMut) {
     encode_key(field, WireType::LengthDelimited, out);
     encode_varint(length, out);
 }

@@ -179,7 +179,7 @@ pub fn each_selected(
 }
 
 /// Like [`each_selected`], in the fastest order. `f` gets the position of each row in `revisions`.
-fn each_placed(
+pub(super) fn each_placed(
     view: &View,
     req: &RangeRequest,
     revisions: &[Revision],

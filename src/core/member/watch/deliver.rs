@@ -181,7 +181,7 @@ impl<'a> Round<'a> {
                 continue;
             }
             if let Some(revision) = changed.unread {
-                *changed = decode_row(revision, self.view.with_row(revision, Bytes::copy_from_slice)?)?.into();
+                *changed = decode_row(revision, self.view.row(revision)?)?.into();
             }
             let must_read = wants.prev_kv && changed.prev.is_none();
             if must_read && self.previous_bytes == 0 {

@@ -37,9 +37,10 @@ pub fn send(view: &View, from: Revision, out: &mut dyn Write) -> io::Result<()> 
         match stored {
             _ if revision < from => row.hash = stored.row_hash(),
             Stored::Stub(stub) => {
-                (row.stored, row.packed) = (stub.encode().into(), scan.packed(&stub).map_err(explain)?.into());
+                row.stored = stub.encode().into();
+                row.packed = scan.packed(&stub).map_err(explain)?.into_owned().into();
             }
-            _ => row.stored = scan.row(stored).map_err(explain)?.into_owned().into(),
+            Stored::Row(stored) => row.stored = stored.to_vec().into(),
         }
         written = frames.add(row, |frame| if revision < from { &mut frame.known } else { &mut frame.rows });
         written.as_ref().copied().map_err(|error| Error::Storage(error.to_string()))

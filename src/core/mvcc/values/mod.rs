@@ -8,9 +8,8 @@
 //!
 //! # Compression and space
 //!
-//! * **Compression.** Each row is compressed separately with zstd at level 1. Dictionaries of 32 KiB are trained on
-//!   samples of new rows, eventually once every 512 MiB, and are used if they save a tenth. If a value does not shrink
-//!   by an eighth, compression is skipped for up to 127 further values with the same key prefix.
+//! * **Compression.** Each row is [compressed](compress) separately with zstd, with the dictionary of its resource. It
+//!   is stored as it is unless that halves it.
 //! * **Blocks.** Each commit begins a new block of 4 KiB.
 //! * **Reuse.** A block is free when no view and neither of the last two commits has a stub for it. If the used blocks
 //!   are less than half full, each commit moves some values out of sparse blocks.
@@ -20,6 +19,7 @@
 mod compress;
 mod dictionary;
 mod hot;
+mod sampling;
 mod source;
 mod space;
 mod stub;
@@ -34,9 +34,9 @@ use redb::{ReadTransaction, WriteTransaction};
 
 use self::compress::Compressor;
 use self::dictionary::Dictionaries;
-pub(super) use self::dictionary::{NO_DICTIONARY, UNCOMPRESSED};
+pub(super) use self::dictionary::{Known, NO_DICTIONARY, UNCOMPRESSED};
 use self::hot::Hot;
-pub(super) use self::source::Source;
+pub(super) use self::source::{Source, unpack};
 use self::space::Space;
 pub(super) use self::stub::{Stored, Stub};
 use super::backend::{BUG, Trouble, append_rows};
@@ -135,6 +135,7 @@ impl Values {
     /// Returns `false` if the file cannot have this value.
     pub(super) fn restore(&mut self, stub: &Stub<'_>, gaps: &[Range<u64>]) -> bool {
         let Range { start, end } = stub.place();
+        self.compressor.resume(header(stub.header).unwrap_or_default().key, stub.dictionary);
         start < end && gaps.iter().rev().any(|gap| gap.start <= start && end <= gap.end) && self.count(stub)
     }
 
@@ -162,9 +163,8 @@ impl Values {
         let Some(header) = header.filter(|header| row.len() - header.key.len() >= LARGE_BYTES) else {
             return Ok(row.into());
         };
-        self.compressor.learn(row, &mut self.dictionaries);
         let mut buffer = Vec::new();
-        let (dictionary, packed) = self.compressor.pack(header.key, row, &mut buffer);
+        let (dictionary, packed) = self.compressor.pack((header.key, row), &mut self.dictionaries, &mut buffer);
         let stub = Stub {
             offset: 0,
             len: packed.len() as u32,
@@ -279,7 +279,7 @@ impl Values {
 
     /// Frees the blocks and the dictionaries that nobody needs any more.
     pub(super) fn reclaim(&mut self) {
-        self.dictionaries.drop_unused(self.compressor.dictionary());
+        self.dictionaries.drop_unused(|number| self.compressor.uses(number));
         while self.commits.len() > 2 && Arc::get_mut(&mut self.commits[0].pin).is_some() {
             let oldest = self.commits.pop_front().expect("there are several");
             let is_needed = Arc::strong_count(&oldest.pin) > 1 || self.commits.len() < 2;

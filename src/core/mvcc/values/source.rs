@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::cell::RefCell;
+use std::io::Cursor;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -37,8 +38,20 @@ pub(in crate::mvcc) struct Scan<'a> {
 }
 
 impl Source {
+    /// A row that may be read again soon.
     pub(in crate::mvcc) fn row(&self, revision: Revision, stub: &Stub<'_>) -> Result<Bytes, Error> {
-        self.hot.get(revision, || self.unpack(stub, self.packed(stub)?).map(Bytes::from))
+        self.hot.get(revision, || {
+            let mut row = Vec::with_capacity(stub.row_len as usize);
+            self.append(stub, &mut row).map(|()| row.into())
+        })
+    }
+
+    /// Unpacks a row to the end of `out`. After an error, a part of the row may be there.
+    pub(in crate::mvcc) fn append(&self, stub: &Stub<'_>, out: &mut Vec<u8>) -> Result<(), Error> {
+        match stub.dictionary {
+            UNCOMPRESSED => self.append_packed(stub, out),
+            _ => self.unpack(stub, &self.packed(stub)?, out),
+        }
     }
 
     pub(in crate::mvcc) fn scan(&self) -> Scan<'_> {
@@ -46,42 +59,70 @@ impl Source {
     }
 
     pub(super) fn packed(&self, stub: &Stub<'_>) -> Result<Vec<u8>, Error> {
-        let mut packed = vec![0; stub.len as usize];
-        let read = self.file.read_value(stub.offset, &mut packed, stub.checksum);
-        read.map(|()| packed).map_err(|error| Error::Storage(error.to_string()))
+        let mut packed = Vec::new();
+        self.append_packed(stub, &mut packed).map(|()| packed)
     }
 
-    fn unpack(&self, stub: &Stub<'_>, packed: Vec<u8>) -> Result<Vec<u8>, Error> {
-        if stub.dictionary == UNCOMPRESSED {
-            return Ok(packed);
+    fn append_packed(&self, stub: &Stub<'_>, out: &mut Vec<u8>) -> Result<(), Error> {
+        let start = out.len();
+        out.resize(start + stub.len as usize, 0);
+        let read = self.file.read_value(stub.offset, &mut out[start..], stub.checksum);
+        read.map_err(|error| Error::Storage(error.to_string()))
+    }
+
+    fn unpack(&self, stub: &Stub<'_>, packed: &[u8], out: &mut Vec<u8>) -> Result<(), Error> {
+        if unpack(&self.dictionaries, stub.dictionary, packed, stub.row_len as usize, out) {
+            return Ok(());
         }
-        let mut row = Vec::with_capacity(stub.row_len as usize);
-        let unpacked = CONTEXT.with_borrow_mut(|context| match self.dictionaries.get(&stub.dictionary) {
-            Some(dictionary) => context.decompress_using_ddict(&mut row, &packed, &dictionary.prepared),
-            None => context.decompress(&mut row, &packed),
-        });
-        match unpacked == Ok(stub.row_len as usize) {
-            true => Ok(row),
-            false => {
-                Err(Error::Storage(self.file.damaged(packed.len(), stub.offset, "cannot be decompressed").to_string()))
-            }
-        }
+        Err(Error::Storage(self.file.damaged(packed.len(), stub.offset, "cannot be decompressed").to_string()))
     }
 }
 
 impl Scan<'_> {
-    pub(in crate::mvcc) fn row<'a>(&mut self, stored: Stored<'a>) -> Result<Cow<'a, [u8]>, Error> {
-        match stored {
-            Stored::Row(row) => Ok(row.into()),
-            Stored::Stub(stub) => self.source.unpack(&stub, self.packed(&stub)?).map(Cow::Owned),
-        }
+    /// Returns the row: a packed one in `buffer`, whose content it replaces.
+    pub(in crate::mvcc) fn row<'a>(&mut self, stored: Stored<'a>, buffer: &'a mut Vec<u8>) -> Result<&'a [u8], Error> {
+        let Stored::Stub(stub) = stored else { return Ok(stored.head()) };
+        buffer.clear();
+        self.source.unpack(&stub, &self.packed(&stub)?, buffer)?;
+        Ok(buffer)
+    }
+
+    pub(in crate::mvcc) fn owned_row(&mut self, stored: Stored<'_>) -> Result<Vec<u8>, Error> {
+        let Stored::Stub(stub) = stored else { return Ok(stored.head().to_vec()) };
+        let mut row = Vec::new();
+        self.source.unpack(&stub, &self.packed(&stub)?, &mut row).map(|()| row)
     }
 
     /// The verified bytes of a row as the file has them.
-    pub(in crate::mvcc) fn packed(&mut self, stub: &Stub<'_>) -> Result<Vec<u8>, Error> {
-        let (file, mut packed) = (&self.source.file, vec![0; stub.len as usize]);
+    pub(in crate::mvcc) fn packed(&mut self, stub: &Stub<'_>) -> Result<Cow<'_, [u8]>, Error> {
+        let file = &self.source.file;
         let ahead = self.ahead.get_or_insert_with(|| Ahead::new(file.len().unwrap_or(0)));
-        let is_read = ahead.read(file.file(), stub.offset, &mut packed) && crc32fast::hash(&packed) == stub.checksum;
-        if is_read { Ok(packed) } else { self.source.packed(stub) }
+        match ahead.read(file.file(), stub.offset, stub.len as usize) {
+            Some(packed) if crc32fast::hash(packed) == stub.checksum => Ok(packed.into()),
+            _ => self.source.packed(stub).map(Cow::Owned),
+        }
     }
+}
+
+/// Appends the row that was packed with this dictionary. Returns `false` unless that gives `row_len` bytes.
+pub(in crate::mvcc) fn unpack(
+    known: &Known,
+    dictionary: u32,
+    packed: &[u8],
+    row_len: usize,
+    out: &mut Vec<u8>,
+) -> bool {
+    if dictionary == UNCOMPRESSED {
+        out.extend_from_slice(packed);
+        return packed.len() == row_len;
+    }
+    out.reserve(row_len);
+    let start = out.len() as u64;
+    let mut end = Cursor::new(out);
+    end.set_position(start);
+    let unpacked = CONTEXT.with_borrow_mut(|context| match known.get(&dictionary) {
+        Some(dictionary) => context.decompress_using_ddict(&mut end, packed, &dictionary.prepared),
+        None => context.decompress(&mut end, packed),
+    });
+    unpacked == Ok(row_len)
 }
