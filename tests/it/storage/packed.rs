@@ -70,12 +70,12 @@ fn a_member_starts_with_a_damaged_value_and_finds_it() {
 }
 
 /// Puts these keys, and damages their values at member `i`.
-fn damage(cluster: &Cluster, i: usize, keys: &[&str]) {
+fn damage(cluster: &Cluster, i: usize, keys: &[&str], value_bytes: usize) {
     let path = cluster.members[i].data_dir.join(STORE_PATH);
     let find = |value: &[u8]| positions(&std::fs::read(&path).expect("the store"), &value[..64]).first().copied();
     // When the last value is in the file, the commits before it have ended, and their rows are no longer in memory.
     let values = Vec::from_iter(keys.iter().chain(&["last"]).map(|key| {
-        let value = noise(2_000);
+        let value = noise(value_bytes);
         cluster.set(0, key, &value);
         eventually("the value is in the store", || find(&value).is_some());
         value
@@ -96,7 +96,7 @@ fn a_damaged_member_says_so_and_does_not_lead_until_the_row_is_compacted() {
     let damaged = cluster.leader();
     let page = |path| http_get(&cluster.members[damaged].client_url(), path).expect("a page");
     // The probes read this key.
-    damage(&cluster, damaged, &["health"]);
+    damage(&cluster, damaged, &["health"], 2_000);
     cluster.client(damaged).hash_kv(HashKvRequest::default()).expect_err("it meets the damage");
     eventually("another member leads", || leader().is_some_and(|i| i != damaged));
 
@@ -125,10 +125,27 @@ fn a_damaged_member_says_so_and_does_not_lead_until_the_row_is_compacted() {
     eventually("it may lead", || move_back().is_ok());
 }
 
+/// A value of this size is read only when its chunk is due.
+#[test]
+fn damage_in_the_middle_of_an_answer_ends_it_with_an_error() {
+    let cluster = Cluster::lockstep(1, &[]);
+    for key in ["a", "b", "z"] {
+        cluster.set(0, key, noise(300_000));
+    }
+    damage(&cluster, 0, &["c"], 20_000);
+    let client = cluster.client(0);
+    let up_to = |end: &'static str| RangeRequest { key: "a".into(), range_end: end.into(), ..Default::default() };
+    assert_eq!(client.range(up_to("c")).expect("the sound rows").kvs.len(), 2);
+    let success = vec![RequestOp { request: Some(Request::RequestRange(up_to("zz"))) }];
+    assert!(client.txn(TxnRequest { success, ..Default::default() }).is_err());
+    assert!(client.range(up_to("zz")).is_err());
+    assert!(client.range_stream(up_to("zz")).is_err());
+}
+
 #[test]
 fn only_root_is_told_which_keys_are_damaged() {
     let cluster = Cluster::lockstep(1, &[]);
-    damage(&cluster, 0, &["a", "hidden"]);
+    damage(&cluster, 0, &["a", "hidden"], 2_000);
     let (root, alice) = with_alice(&cluster);
     let get = RangeRequest { key: "a".into(), ..Default::default() };
     let put = PutRequest { key: "a".into(), ..Default::default() };
