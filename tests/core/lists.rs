@@ -115,8 +115,9 @@ fn the_index_answers_what_needs_no_value() {
         (sorted(SortTarget::Create, SortOrder::Ascend), first(|kv| kv.create_revision)),
         (sorted(SortTarget::Version, SortOrder::Descend), first(|kv| -kv.version)),
     ] {
-        let (found, reads) =
-            filled.counting(|view| [in_chunks(view, &request, 0), range::range(&**view, &request).expect("rows")]);
+        let (found, reads) = filled
+            .counting(|view| [in_chunks(view, &request, usize::MAX), range::range(&**view, &request).expect("rows")]);
+        assert!(in_chunks(&filled.view, &request, 0).kvs == expected, "{request:?}");
         assert!(found.iter().all(|found| found.kvs == expected), "{request:?}");
         assert!(reads < 300, "{reads} reads for {request:?}");
     }

@@ -203,10 +203,11 @@ fn a_value_is_durable_as_soon_as_its_commit_may_be() {
     }
 }
 
+/// The first hundred values come before the dictionary, and stay as they are.
 #[test]
 fn similar_values_shrink_and_random_ones_do_not_grow() {
     for (is_random, most_percent) in [(false, 25), (true, 105)] {
-        let open = Open::packed(&[Op::Put { first: 0, count: 2_000, bytes: 2_500, is_random }, Op::Commit]);
+        let open = Open::packed(&[Op::Put { first: 0, count: 6_000, bytes: 2_500, is_random }, Op::Commit]);
         let percent = 100 * open.written_bytes() as u64 / open.store.size_bytes();
         assert!(percent <= most_percent, "{percent} %");
     }

@@ -41,9 +41,11 @@ impl GatheredRows {
         }
     }
 
-    /// Reads the rows at these revisions, of which there is one for each place.
+    /// Reads the rows at these revisions, of which there is one for each place. It verifies those that it does not keep
+    /// as [`View::with_lengths`] does.
     pub(crate) fn read(&mut self, view: &View, revisions: &[Revision]) -> Result<(), Error> {
         let mut scan = view.base().reader.values().scan();
+        let is_damaged = view.known_damage() > 0;
         let explain = |revision, error| view.explain(revision, error);
         view.base().each_placed_stored(revisions.iter().copied().zip(0..), &explain, |revision, nth, stored| {
             match stored {
@@ -52,7 +54,12 @@ impl GatheredRows {
                     self.set(nth, &scan.packed(&stub).map_err(|error| explain(revision, error))?);
                     self.places[nth] = Place { row_len: stub.row_len, dictionary: stub.dictionary, ..self.places[nth] };
                 }
-                Stored::Stub(stub) => self.places[nth].row_len = stub.row_len,
+                Stored::Stub(stub) => {
+                    if is_damaged {
+                        scan.packed(&stub).map_err(|error| explain(revision, error))?;
+                    }
+                    self.places[nth].row_len = stub.row_len;
+                }
             }
             Ok(true)
         })

@@ -36,10 +36,15 @@ impl View {
         self.base().each_placed(revisions, &|revision, error| self.explain(revision, error), f)
     }
 
-    /// Calls `f` with the length of each of these rows, in any order. It reads no packed row.
+    /// Calls `f` with the length of each of these rows, in any order. Packed ones are read only in a store that is
+    /// known to be damaged, so that an answer then fails before it has begun, with an error that each client shows.
     pub(crate) fn with_lengths(&self, revisions: &[Revision], mut f: impl FnMut(usize)) -> Result<(), Error> {
+        let mut scan = (self.known_damage() > 0).then(|| self.base().reader.values().scan());
         let explain = |revision, error| self.explain(revision, error);
-        self.base().each_placed_stored(revisions.iter().copied().zip(0..), &explain, |_, _, stored| {
+        self.base().each_placed_stored(revisions.iter().copied().zip(0..), &explain, |revision, _, stored| {
+            if let (Stored::Stub(stub), Some(scan)) = (&stored, &mut scan) {
+                scan.packed(stub).map_err(|error| explain(revision, error))?;
+            }
             f(stored.row_len());
             Ok(true)
         })

@@ -136,10 +136,16 @@ fn damage_in_the_middle_of_an_answer_ends_it_with_an_error() {
     let client = cluster.client(0);
     let up_to = |end: &'static str| RangeRequest { key: "a".into(), range_end: end.into(), ..Default::default() };
     assert_eq!(client.range(up_to("c")).expect("the sound rows").kvs.len(), 2);
-    let success = vec![RequestOp { request: Some(Request::RequestRange(up_to("zz"))) }];
-    assert!(client.txn(TxnRequest { success, ..Default::default() }).is_err());
     assert!(client.range(up_to("zz")).is_err());
-    assert!(client.range_stream(up_to("zz")).is_err());
+    // Once the damage is known, an answer fails before it has begun.
+    let success = vec![RequestOp { request: Some(Request::RequestRange(up_to("zz"))) }];
+    for why in [
+        client.range(up_to("zz")).err(),
+        client.range_stream(up_to("zz")).err(),
+        client.txn(TxnRequest { success, ..Default::default() }).err(),
+    ] {
+        assert_eq!(why.as_ref().map(tonic::Status::code), Some(Code::DataLoss), "{why:?}");
+    }
 }
 
 #[test]

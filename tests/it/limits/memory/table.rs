@@ -201,9 +201,14 @@ fn unread_answers_of_txns_make_others_wait_and_fail() {
     // This test waits for the time limit of requests.
     let server = Server::start_with(&["--election-timeout=200", "--unsafe-no-fsync"]);
     (0..20).for_each(|nth| _ = server.client().set(format!("k{nth}"), vec![b'v'; 500_000]));
+    // Only a txn that writes holds a long answer as a whole.
+    let put = request_op::Request::RequestPut(PutRequest { key: "other".into(), ..Default::default() });
+    let range = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+    let success = [put, request_op::Request::RequestRange(range)].map(|op| RequestOp { request: Some(op) }).into();
+    let txn = TxnRequest { success, ..Default::default() }.encode_to_vec();
     let ask = || {
         let mut client = server.deaf();
-        client.send(&read_in_txn(1, "l"));
+        client.send(&grpc_call(1, &grpc_head("/etcdserverpb.KV/Txn", &[]), &txn));
         eventually("an answer", || client.inspect(|state| !state.heads.is_empty()));
         client
     };
