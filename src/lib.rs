@@ -45,6 +45,9 @@
 pub use lockstep_core::{CLUSTER_VERSION, ETCD_VERSION, VERSION};
 #[cfg(any(feature = "server", feature = "ctl"))]
 pub use lockstep_host::os::process::begin as begin_process;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use lockstep_host::os::process::refuse_huge_pages;
 pub use lockstep_proto as proto;
 
 /// A client of etcd's API, with the failover, retries and error texts of etcd's Go client.

@@ -169,9 +169,9 @@ const STATICS: &[&str] = &[
     // Constants.
     "FIRST_BEAT", "METHODS", "POLICY",
     // Of a thread or a task.
-    "ATTEMPTS", "CALL", "HERE", "POOL", "SHARD", "START", "THREADS",
-    // The log and the profiler of the process.
-    "IN_HANDLER", "IS_ON", "ONE_AT_A_TIME", "OUTPUTS", "RECORDING", "STATE", "SWITCH",
+    "ATTEMPTS", "CALL", "FOLLOWED", "HERE", "POOL", "SHARD", "START", "THREADS",
+    // The log, the profiler and the allocator of the process.
+    "IN_HANDLER", "IS_ON", "ONE_AT_A_TIME", "OUTPUTS", "RECORDING", "RELEASES", "STATE", "SWITCH",
     // Of the program `lockstepd`, and of released functions that take no member.
     "FLUSHED_AT_EXIT", "IS_LISTENING", "LIMITS", "METRICS", "RECEIVED", "TRACER",
 ];

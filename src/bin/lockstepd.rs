@@ -10,7 +10,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[cfg(target_os = "linux")]
 #[unsafe(link_section = ".init_array.00100")]
 #[used]
-static BEFORE_ALLOCATOR: extern "C" fn() = lockstep_host::os::process::refuse_huge_pages;
+static BEFORE_ALLOCATOR: extern "C" fn() = lockstep::refuse_huge_pages;
 
 fn main() -> ExitCode {
     // SAFETY: there is no other thread yet.

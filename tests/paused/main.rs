@@ -12,6 +12,7 @@ mod budgets;
 mod client;
 mod connections;
 mod deadlines;
+mod hashes;
 mod health;
 mod logins;
 mod pings;

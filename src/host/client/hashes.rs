@@ -23,24 +23,3 @@ pub async fn ask_one_etcd_at_a_time<M, F: Future>(
     };
     join_all(members.into_iter().map(in_turn)).await
 }
-
-#[cfg(test)]
-mod tests {
-    use std::cell::RefCell;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn only_etcds_wait_for_each_other() {
-        let events = &RefCell::new(Vec::new());
-        let ask = |name: &'static str| async move {
-            events.borrow_mut().push(name);
-            tokio::task::yield_now().await;
-            events.borrow_mut().push("answer");
-            name
-        };
-        let members = ["etcd 1", "etcd 2", "lockstep"];
-        assert_eq!(ask_one_etcd_at_a_time(members, |name| name.starts_with("etcd"), ask).await, members);
-        assert_eq!(events.borrow()[..3], ["etcd 1", "lockstep", "answer"]);
-    }
-}

@@ -54,12 +54,15 @@ enum Later {
     Nothing,
 }
 
+/// A source, and the chunk that it is filling.
+type Progress = (Box<dyn ChunkSource + Send>, Vec<u8>);
+
 /// What is still to be read of an answer.
 struct Rest {
     view: HeldView,
     reader: Reader,
-    /// The source, and the chunk that it is filling. An attempt that fails leaves both to the next one.
-    progress: Arc<Mutex<(Box<dyn ChunkSource + Send>, Vec<u8>)>>,
+    /// An attempt that fails leaves it to the next one.
+    progress: Arc<Mutex<Progress>>,
     /// Makes the error for the client of that of a read.
     failure: fn(Status) -> Status,
     /// Allows to make chunks on the thread of the connection.

@@ -41,7 +41,6 @@ mod batch;
 mod clearance;
 pub(crate) mod cluster_state;
 mod fairness;
-pub(crate) mod heap;
 pub(crate) mod leases;
 pub(crate) mod lifecycle;
 mod mending;

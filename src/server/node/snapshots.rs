@@ -113,7 +113,7 @@ fn take(
         true => turn.transfer(Box::new(message), &mut body)?,
         false => convert(disk, turn, index, message, &mut body)?,
     };
-    super::heap::release();
+    crate::pool::heap::release();
     info!(index, bytes = rest.bytes, "received and saved database snapshot");
     metrics.snapshot_save_seconds.observe(started.elapsed().as_secs_f64());
     Ok(received)

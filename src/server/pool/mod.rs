@@ -2,6 +2,7 @@
 
 pub(crate) mod beat;
 pub(crate) mod blocking;
+pub(crate) mod heap;
 mod spread;
 pub(crate) mod turns;
 pub mod workers;

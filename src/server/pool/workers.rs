@@ -18,10 +18,9 @@ use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 
-use super::beat;
 use super::blocking::{Pool, SPARE_THREADS};
 use super::spread::{Load, Spread};
-use crate::node::heap;
+use super::{beat, heap};
 
 /// A handle to the threads that serve clients. Clones are cheap, and the threads end when the last clone is
 /// dropped.

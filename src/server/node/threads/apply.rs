@@ -11,7 +11,7 @@ use lockstep_proto::raftpb::Entry;
 use prost::Message;
 
 use super::{Pace, Wires};
-use crate::node::heap;
+use crate::pool::heap;
 use crate::telemetry::slow::Outcome;
 use crate::telemetry::stages::Stage;
 use crate::telemetry::{Telemetry, Who};

@@ -10,7 +10,7 @@ use lockstep_host::os::disk_space::{DiskSpace, Work};
 use lockstep_host::os::queue::Receiver;
 
 use super::Wires;
-use crate::node::heap;
+use crate::pool::heap;
 
 /// A defragmentation of a store in use pauses between its steps, so that other work can use the disk and the processor.
 /// A pause is twice as long as the step before it, but at least `DEFRAGMENT_PAUSE` and at most

@@ -8,7 +8,7 @@ use lockstep_host::os::disk_space::Work;
 use lockstep_host::os::queue::Receiver;
 
 use super::Wires;
-use crate::node::heap;
+use crate::pool::heap;
 
 pub(super) struct LogThread {
     stage: LogStage,

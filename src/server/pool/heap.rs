@@ -18,7 +18,7 @@ thread_local! {
 }
 
 /// For the end of work that has freed much memory. It does nothing in a program with another allocator.
-pub(super) fn release() {
+pub(crate) fn release() {
     RELEASES.fetch_add(1, Ordering::Relaxed);
     follow_releases();
 }
