@@ -120,7 +120,7 @@ impl Member {
     }
 
     pub fn lease_keys(&mut self, lease: i64) {
-        self.step(Input::LeaseKeys { id: 0, lease });
+        self.step(Input::LeaseKeys { id: 0, lease, max_keys: usize::MAX });
         if self.has_stopped {
             return;
         }
