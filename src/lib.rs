@@ -46,7 +46,6 @@ pub use lockstep_core::{CLUSTER_VERSION, ETCD_VERSION, VERSION};
 #[cfg(any(feature = "server", feature = "ctl"))]
 pub use lockstep_host::os::process::begin as begin_process;
 #[cfg(feature = "server")]
-#[doc(hidden)]
 pub use lockstep_host::os::process::refuse_huge_pages;
 pub use lockstep_proto as proto;
 
