@@ -95,6 +95,7 @@ scripts! {
     install_votes
     join_after_snapshot
     join_by_snapshot
+    join_long_log
     last_voter
     leader_disk_slow
     leader_leaves

@@ -74,6 +74,10 @@ const RECENT_BYTES: Tunable = Tunable::new(256 << 10, 512);
 /// When a chunk of [`Sizes`] has reached this size, the next entry begins a new chunk.
 const CHUNK_BYTES: Tunable = Tunable::new(16 << 10, 256);
 
+/// A new member is sent a snapshot in place of a longer log. It would write and apply each entry, and compress each
+/// value, whereas a snapshot has only the rows that remain, as the store has packed them.
+const MAX_REPLAYED_BYTES: Tunable = Tunable::new(4 << 20, 16 << 10);
+
 #[derive(Default)]
 struct Fetching {
     next_id: u64,
@@ -254,6 +258,13 @@ impl Log {
         self.fetching.get_mut().fetched = Vec::new();
     }
 
+    /// Whether a follower that needs the entries from `low` on is sent a snapshot, although the log has them. Obsolete
+    /// entries stay until the store is durable. After a failed transfer, the log may be the only way to a new member.
+    fn prefers_snapshot(&self, low: u64) -> bool {
+        let is_long_replay = low == 1 && self.bytes_after(0) > MAX_REPLAYED_BYTES.get_u64();
+        low <= self.obsolete || (is_long_replay && !self.prepared.has_failed())
+    }
+
     /// The entries `[low, high)`, which must not have been evicted.
     pub(super) fn in_memory(&self, low: u64, high: u64) -> impl Iterator<Item = &Entry> {
         let first = self.cache.front().expect("not empty").index;
@@ -280,8 +291,8 @@ impl Storage for Log {
     ) -> Result<Vec<Entry>> {
         let max_bytes = max_size.into().unwrap_or(u64::MAX);
         assert!(high <= self.last_index + 1, "entries [{low}, {high}) beyond {}", self.last_index);
-        // Obsolete entries stay until the store is durable. Only a read for a follower can be asynchronous.
-        if low <= self.truncated.0 || (low <= self.obsolete && context.can_async()) {
+        // Only a read for a follower can be asynchronous.
+        if low <= self.truncated.0 || (context.can_async() && self.prefers_snapshot(low)) {
             return Err(Error::Store(StorageError::Compacted));
         }
         if low >= high {

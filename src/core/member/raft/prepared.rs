@@ -75,6 +75,11 @@ impl Prepared {
         kept
     }
 
+    /// Whether the last transfer to some follower has failed.
+    pub(super) fn has_failed(&self) -> bool {
+        !self.failed.is_empty()
+    }
+
     /// Records that the transfer of a snapshot to follower `to` has ended, and whether it was successful.
     pub(super) fn sent(&mut self, to: u64, ok: bool) {
         if ok {
