@@ -37,6 +37,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use parking_lot::{Mutex, RwLock};
 
 use super::damage::{self, BadBytes};
+use super::staged::StagedPages;
 use crate::ports::disk::{Disk, DiskFile, Open, read_with_retry};
 use crate::tunable::Tunable;
 
@@ -89,6 +90,9 @@ struct Shared {
     /// any other file.
     growth: Mutex<Option<Growth>>,
     is_growing: AtomicBool,
+    /// Whether pages are staged. Any other access to the file writes them first.
+    is_unfinished: AtomicBool,
+    staged: Mutex<StagedPages>,
     /// See [`Blocks::give_up`].
     is_given_up: AtomicBool,
     skips_syncs: AtomicBool,
@@ -130,6 +134,13 @@ impl Blocks {
         Ok(Blocks::new(disk.clone(), file, path, Poison::default(), None))
     }
 
+    /// Creates an empty file for a new store, which nothing else reads before [`Blocks::finish`].
+    pub(super) fn unfinished(disk: &Arc<dyn Disk>, path: &str) -> io::Result<Blocks> {
+        let blocks = Blocks::direct(disk, path, Open::CreateNew)?;
+        blocks.shared.is_unfinished.store(true, Ordering::Release);
+        Ok(blocks)
+    }
+
     /// Creates an empty file for a copy that will replace the file `of`. Both files share one [`Poison`].
     pub(super) fn copy(disk: &Arc<dyn Disk>, path: &str, of: &Blocks, headroom: u64) -> io::Result<Blocks> {
         of.poison().check()?;
@@ -145,6 +156,8 @@ impl Blocks {
             path: RwLock::new(path.to_owned()),
             poison,
             is_growing: AtomicBool::new(growth.is_some()),
+            is_unfinished: AtomicBool::new(growth.is_some()),
+            staged: Mutex::default(),
             is_given_up: AtomicBool::new(false),
             skips_syncs: AtomicBool::new(false),
             growth: Mutex::new(growth),
@@ -163,10 +176,11 @@ impl Blocks {
         check_free(&*self.shared.file, 0, bytes + growth.headroom)
     }
 
-    /// Completes a copy: gives the file the length that redb has requested, and syncs it. From then on the copy is
-    /// an ordinary store file.
+    /// Completes a new store or a copy: gives the file the length that redb has requested, and syncs it. From then on
+    /// it is an ordinary store file.
     pub(super) fn finish(&self) -> io::Result<()> {
-        self.check()?;
+        self.prepare_access()?;
+        self.shared.is_unfinished.store(false, Ordering::Release);
         if let Some(Growth { len, .. }) = self.shared.growth.lock().take() {
             self.shared.file.set_len(len)?;
             self.shared.is_growing.store(false, Ordering::Release);
@@ -188,6 +202,15 @@ impl Blocks {
             return Err(io::Error::other("no space left on the disk, so the copy was given up for a commit"));
         }
         self.shared.poison.check()
+    }
+
+    /// Like [`Blocks::check`], and writes the staged pages.
+    fn prepare_access(&self) -> io::Result<()> {
+        self.check()?;
+        if !self.shared.is_unfinished.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        self.shared.staged.lock().flush(|offset, run| self.shared.write(offset, run))
     }
 
     /// Records the file's new path after it was renamed.
@@ -258,7 +281,7 @@ impl Blocks {
     }
 
     pub(super) fn len(&self) -> io::Result<u64> {
-        self.check()?;
+        self.prepare_access()?;
         if let Some(len) = self.shared.copy_len() {
             return Ok(len);
         }
@@ -269,7 +292,7 @@ impl Blocks {
     }
 
     pub(super) fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.check()?;
+        self.prepare_access()?;
         if let Some(len) = self.shared.copy_len() {
             let stored = self.shared.file.len()?;
             return read_within(len, stored, offset, out, |out| self.shared.read(offset, out));
@@ -285,7 +308,7 @@ impl Blocks {
 
     /// Reads a packed row, whose checksum is in its stub.
     pub(super) fn read_value(&self, offset: u64, out: &mut [u8], checksum: u32) -> io::Result<()> {
-        self.check()?;
+        self.prepare_access()?;
         // The bytes may have been corrupted on their way from the disk.
         for _ in 0..2 {
             self.shared.read_unverified(offset, out)?;
@@ -302,7 +325,14 @@ impl Blocks {
     }
 
     pub(super) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.check()?;
+        let is_page = data.len() as u64 == BLOCK_BYTES && offset.is_multiple_of(BLOCK_BYTES);
+        if is_page && self.shared.is_unfinished.load(Ordering::Acquire) {
+            self.check()?;
+            let mut staged = self.shared.staged.lock();
+            staged.add(offset, data);
+            return if staged.is_full() { staged.flush(|offset, run| self.shared.write(offset, run)) } else { Ok(()) };
+        }
+        self.prepare_access()?;
         if self.shared.held.read().is_none() {
             return self.shared.write(offset, data);
         }
@@ -332,7 +362,7 @@ impl Blocks {
     }
 
     pub(super) fn set_len(&self, len: u64) -> io::Result<()> {
-        self.check()?;
+        self.prepare_access()?;
         if let Some(held) = &mut *self.shared.held.write() {
             held.len = len;
             held.blocks.retain(|block, _| block * BLOCK_BYTES < len);
@@ -353,7 +383,7 @@ impl Blocks {
     }
 
     pub(super) fn sync_data(&self) -> io::Result<()> {
-        self.check()?;
+        self.prepare_access()?;
         let is_skipped = self.shared.held.read().is_some() || self.shared.skips_syncs.load(Ordering::Relaxed);
         if is_skipped { Ok(()) } else { self.shared.sync() }
     }

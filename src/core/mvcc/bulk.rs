@@ -16,7 +16,7 @@ use super::overlay::Bucket;
 use super::read::{Error, Revision};
 use super::row::row_key;
 use super::values::Values;
-use crate::ports::disk::{Disk, Open};
+use crate::ports::disk::Disk;
 use crate::tunable::Tunable;
 
 /// The size of redb's cache while the store is loaded. Half of it takes new pages.
@@ -48,7 +48,7 @@ impl Loader {
         if disk.exists(&temporary).map_err(failed)? {
             disk.remove(&temporary).map_err(failed)?;
         }
-        let blocks = Blocks::direct(disk, &temporary, Open::CreateNew).map_err(failed)?;
+        let blocks = Blocks::unfinished(disk, &temporary).map_err(failed)?;
         let file = StoreFile::new(blocks.clone());
         let values = Values::new(file.clone());
         let mut loader = Loader {
@@ -122,7 +122,7 @@ impl Loader {
             Ok(loader.db.take().expect("it is open").close()?)
         })?;
         let failed = |error: io::Error| Error::Storage(format!("finishing the store {path}: {error}"));
-        self.blocks.file().sync_data().map_err(failed)?;
+        self.blocks.finish().map_err(failed)?;
         self.disk.rename(&temporary(&self.path), path).map_err(failed)?;
         if !mutation!(ReceivedNameNotSynced) {
             self.disk.sync_dir(directory(&self.path)).map_err(failed)?;

@@ -59,6 +59,7 @@ pub mod salvage;
 mod scan;
 mod skipped;
 mod sorter;
+mod staged;
 mod store;
 mod tombstones;
 pub mod transfer;
