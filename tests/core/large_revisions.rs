@@ -1,5 +1,6 @@
 //! The events of a very large revision stay in the store until the client takes them. The client gets the same
-//! responses as if they had been in memory, and one that takes none pins its view only for a while.
+//! responses as if they had been in memory, and one that takes none pins its view only for a while. The
+//! compressed rows of a watcher that catches up stay packed until then.
 
 use std::sync::Arc;
 
@@ -54,7 +55,7 @@ fn watch(view: &Arc<View>, create: &WatchCreateRequest, leaves_unread: bool) -> 
     let watchers = Watchers::new(Options::default(), ChaCha8Rng::seed_from_u64(0));
     let mut subscriber = Subscriber::new(watchers, Arc::new(Feed::new(1, view.rev())), 0);
     if leaves_unread {
-        subscriber.leave_large_revisions_unread();
+        subscriber.leave_events_unread();
     }
     let mut client = Client::default();
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create.clone())) };
@@ -102,6 +103,47 @@ fn unread_events_equal_those_in_memory() {
             *events = Arc::new(read);
         }
         assert!(responses == watch(&view, &create, false).1.responses, "{create:?}");
+    }
+}
+
+#[test]
+fn packed_events_equal_those_in_memory_in_chunks_of_any_size() {
+    let (mut store, mut backend) = store();
+    let first = store.revision() + 1;
+    for nth in 0..60 {
+        let key = bytes::Bytes::from(format!("key/{:04}", KEYS - nth % 40));
+        match nth % 4 {
+            0 => _ = store.write().delete_range(&key, b""),
+            1 => _ = store.write().put(key, "short".into(), 0),
+            _ => _ = store.write().put(key, vec![nth as u8; 3_000].into(), 7),
+        }
+    }
+    store.publish(1);
+    let batch = store.seal().expect("changes");
+    store.committed(backend.commit(&batch).expect("a commit"));
+    let view = store.publish(2);
+
+    let all = WatchCreateRequest { start_revision: first, ..of_all_keys() };
+    for create in [
+        WatchCreateRequest { prev_kv: false, ..all.clone() },
+        WatchCreateRequest { key: "key/1998".into(), range_end: Default::default(), ..all.clone() },
+        WatchCreateRequest { filters: vec![FilterType::Noput.into()], ..all.clone() },
+        all,
+    ] {
+        let mut in_memory = watch(&view, &create, false).1.responses;
+        let mut packed = watch(&view, &create, true).1.responses;
+        let expected = events(&mut in_memory[1]).expect("events");
+        let unread = events(&mut packed[1]).expect("events").unread().expect("the rows are compressed");
+        for chunk_bytes in [1, 10_000, usize::MAX] {
+            let (mut encoded, mut position) = (Vec::new(), Some(0));
+            while let Some(from) = position {
+                let until_bytes = chunk_bytes.saturating_add(encoded.len());
+                let no_view = || unreachable!("packed rows need no view");
+                position = unread.encode(from, no_view, &mut encoded, until_bytes).expect("its rows");
+            }
+            assert!(encoded == *expected.encoded(), "{create:?}, {chunk_bytes}");
+        }
+        assert_eq!(events(&mut packed[1]).map(|events| events.encoded_len()), Some(expected.encoded_len()));
     }
 }
 
@@ -170,7 +212,7 @@ fn each_watcher_of_a_single_key_gets_its_event_through_a_stream_that_fills_up() 
     let (before, options) = (store.publish(1), Options { stream_bytes: 20_000, ..Options::default() });
     let feed = Arc::new(Feed::new(1, before.rev()));
     let mut subscriber = Subscriber::new(Watchers::new(options, ChaCha8Rng::seed_from_u64(0)), feed.clone(), 0);
-    subscriber.leave_large_revisions_unread();
+    subscriber.leave_events_unread();
     let (mut client, key) = (Client::default(), |nth: i64| format!("key/{nth:04}"));
     subscriber.step(Instant(0), Input::Open { stream: 1 }, &mut client);
     for nth in 1..=6_000 {

@@ -43,7 +43,7 @@ impl SimMember {
         self.watch(|watching, now, _| watching.taken(now, stream, charge))
     }
 
-    /// Reads the events of a large revision, as the connection of a stream does when it sends them.
+    /// Reads the unread events of a response, as the connection of a stream does when it sends them.
     pub(crate) fn read_events(&self, response: &mut Response) -> Result<(), Error> {
         if let What::Events { events, .. } = &mut response.what
             && let Some((unread, newest)) = events.unread().zip(self.view())

@@ -92,6 +92,7 @@ pub use row::{Header, Row, Rows, decode_row, header, is_tombstone, row_key};
 pub(crate) use sorter::shared_len;
 pub use store::{Options, Store};
 pub use txn::WriteTxn;
+pub(crate) use values::PackedRow;
 pub use verify::Verified;
 pub(crate) use view::KeptHistory;
 pub use view::{Buckets, View, read_newest};

@@ -150,7 +150,8 @@ impl Reader {
         })
     }
 
-    /// A packed row is added without its value unless `is_needed` holds for its key, and the value is readable.
+    /// A compressed row stays packed. The value of a stub is left out unless `is_needed` holds for its key, and the
+    /// value is readable.
     pub(super) fn rows_from(
         &self,
         from: Revision,
@@ -163,17 +164,22 @@ impl Reader {
         }
         let mut scan = self.values.scan();
         self.for_each_stored(from, upto, |revision, stored| {
-            let value = match Stored::parse(stored) {
+            let (value, packed) = match Stored::parse(stored) {
+                Stored::Row(row) => (Bytes::copy_from_slice(row), None),
                 Stored::Stub(stub) if header(stub.header).is_some_and(|row| !is_needed(row.key)) => {
-                    stub.header.to_vec()
+                    (Bytes::copy_from_slice(stub.header), None)
                 }
-                stored => scan.owned_row(stored).unwrap_or_else(|_| {
-                    self.suspect(Place::Row(revision));
-                    into.unreadable.push(into.rows.len());
-                    stored.head().to_vec()
-                }),
+                Stored::Stub(stub) => match scan.packed(&stub) {
+                    Ok(packed) => self.values.keep(revision, &stub, packed.into_owned().into()),
+                    Err(_) => {
+                        self.suspect(Place::Row(revision));
+                        into.unreadable.push(into.rows.len());
+                        (Bytes::copy_from_slice(stub.header), None)
+                    }
+                },
             };
-            Ok(into.push(Row { revision, value: value.into() }))
+            into.packed.extend(packed.map(|packed| (into.rows.len(), packed)));
+            Ok(into.push(Row { revision, value }))
         })
     }
 

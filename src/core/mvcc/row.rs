@@ -19,12 +19,15 @@
 //! it. An empty store has revision 1, so the first write gets revision 2. Hashes and snapshots add etcd's eighteenth
 //! byte, `t`, to a tombstone.
 
+use std::collections::BTreeMap;
+
 use bytes::{Buf, Bytes};
 use lockstep_proto::mvccpb::KeyValue;
 use prost::Message;
 use prost::encoding::{encode_varint, encoded_len_varint, int64};
 
 use super::read::{Error, Revision};
+use super::values::PackedRow;
 
 pub(super) const ROW_KEY_LEN: usize = 17;
 
@@ -47,13 +50,20 @@ pub struct Rows {
     pub more: bool,
     /// The positions in `rows` of those that lack a value because it is unreadable.
     pub(crate) unreadable: Vec<usize>,
+    /// The rows that are still compressed, by their positions. `rows` has them without their values.
+    pub(crate) packed: BTreeMap<usize, PackedRow>,
     left: usize,
     left_bytes: usize,
 }
 
 impl Rows {
     pub(super) fn at_most(limit: usize, limit_bytes: usize) -> Rows {
-        Rows { rows: Vec::new(), more: limit == 0, unreadable: Vec::new(), left: limit, left_bytes: limit_bytes }
+        Rows { more: limit == 0, left: limit, left_bytes: limit_bytes, ..Rows::default() }
+    }
+
+    /// The length of a row, as if it were unpacked.
+    pub(crate) fn row_len(&self, at: usize) -> usize {
+        self.packed.get(&at).map_or(self.rows[at].value.len(), PackedRow::row_len)
     }
 
     /// Adds a row unless a limit was reached. Returns whether another row fits.
@@ -62,8 +72,8 @@ impl Rows {
             return false;
         }
         self.left -= 1;
-        self.left_bytes = self.left_bytes.saturating_sub(row.value.len());
         self.rows.push(row);
+        self.left_bytes = self.left_bytes.saturating_sub(self.row_len(self.rows.len() - 1));
         self.more = self.left == 0 || self.left_bytes == 0;
         !self.more
     }

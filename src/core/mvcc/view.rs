@@ -17,7 +17,7 @@ use super::overlay::{Bucket, BucketChange, BucketEntry, LargeDeletion, Overlay, 
 use super::read::{Detail, Error, Overtaken, RangeOptions, RangeResult, Read, Revision};
 use super::reader::Reader;
 use super::row::{Row, Rows, decode_row, without_value};
-use super::values::Stored;
+use super::values::{PackedRow, Stored};
 
 /// The places from which values are read: redb as of one commit, and the batches after that commit, oldest first.
 #[derive(Clone, Debug)]
@@ -213,11 +213,15 @@ impl View {
         for at in std::mem::take(&mut found.unreadable) {
             found.rows[at].value = self.row(found.rows[at].revision)?;
         }
+        for (at, packed) in std::mem::take(&mut found.packed) {
+            found.rows[at].value = packed.unpack()?;
+        }
         Ok(found)
     }
 
-    /// Like [`View::rows_within`], but a row may lack its value unless `is_needed` holds for its key. So a watcher of
-    /// node leases that catches up does not decompress pods. An unreadable value is no error: the result lists it.
+    /// Like [`View::rows_within`], but compressed rows stay packed, and a row may lack its value unless `is_needed`
+    /// holds for its key. So a watcher of node leases that catches up reads no pods. An unreadable value is no error:
+    /// the result lists it.
     pub(crate) fn rows_for(
         &self,
         from: Revision,
@@ -309,6 +313,19 @@ impl View {
     /// That row, for the caller to keep.
     pub(crate) fn row(&self, revision: Revision) -> Result<Bytes, Error> {
         self.base.row(revision).map_err(|error| self.explain(revision, error))
+    }
+
+    /// Like [`View::row`]. A compressed row comes without its value, and as it is packed.
+    pub(crate) fn packed_row(&self, revision: Revision) -> Result<(Bytes, Option<PackedRow>), Error> {
+        if let Some(row) = self.base.pending_row(revision) {
+            return Ok((row, None));
+        }
+        let values = self.base.reader.values();
+        let read = self.with_stored(revision, |stored| match stored {
+            Stored::Stub(stub) => values.packed(&stub).map(|packed| values.keep(revision, &stub, packed.into())),
+            Stored::Row(row) => Ok((Bytes::copy_from_slice(row), None)),
+        });
+        read?.map_err(|error| self.explain(revision, error))
     }
 
     /// Like [`View::row`], but `None` if it has more than `most_bytes`: then its value is not read.

@@ -30,7 +30,7 @@ pub(super) struct WatchBody<S> {
     node: Arc<Node>,
     frames: S,
     buffer: BytesMut,
-    /// The events of a long response, and the position of the next one.
+    /// The events of a long or unread response, and the position of the next one.
     long: Option<(Arc<Events>, usize)>,
     state: State,
 }
@@ -68,13 +68,17 @@ impl<S> WatchBody<S> {
     }
 
     fn continue_long(&mut self, events: Arc<Events>, mut done: usize) -> Result<(), Status> {
-        self.buffer.reserve((CHUNK_BYTES + FLUSH_BYTES).saturating_sub(self.buffer.len()));
+        let room = (CHUNK_BYTES + FLUSH_BYTES).saturating_sub(self.buffer.len()).min(events.encoded_len());
         if let Some(unread) = events.unread() {
-            let next =
-                self.node.encode_events(unread, done as i64, &mut self.buffer, CHUNK_BYTES).map_err(broken_off)?;
-            self.long = next.map(|next| (events, next as usize));
+            // Rows are unpacked into a vector. Neither conversion copies a buffer that is not shared.
+            let mut chunk = Vec::from(std::mem::take(&mut self.buffer));
+            chunk.reserve(room);
+            let next = self.node.encode_events(unread, done as i64, &mut chunk, CHUNK_BYTES);
+            self.buffer = Bytes::from(chunk).into();
+            self.long = next.map_err(broken_off)?.map(|next| (events, next as usize));
             return Ok(());
         }
+        self.buffer.reserve(room);
         while let Some(event) = events.list().get(done).filter(|_| self.buffer.len() < CHUNK_BYTES) {
             prost::encoding::message::encode(EVENTS, event, &mut self.buffer);
             done += 1;
@@ -86,10 +90,13 @@ impl<S> WatchBody<S> {
 
 /// Ends a stream whose unread events cannot be read after all. Its client resumes, and learns then if it cannot.
 pub(super) fn broken_off(error: Error) -> Status {
-    let why = if error == Error::Compacted { "were compacted before the client took them" } else { "cannot be read" };
+    let why = match error {
+        Error::Compacted => "the events of a large revision were compacted before the client took them",
+        _ => "the events of a revision cannot be read",
+    };
     // In the middle of a response, a client sees only that it is incomplete.
-    tracing::warn!(%error, "ended a watch stream because the events of a large revision {why}");
-    Status::unavailable(format!("lockstep: the events of a large revision {why}; watch again"))
+    tracing::warn!(%error, "ended a watch stream because {why}");
+    Status::unavailable(format!("lockstep: {why}; watch again"))
 }
 
 impl<S: Stream<Item = Result<Frame, Status>> + Unpin> http_body::Body for WatchBody<S> {

@@ -8,7 +8,6 @@
 
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use lockstep_core::member::auth::{Auth, Identity};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::watch::{Events, Unread};
@@ -69,7 +68,7 @@ impl Node {
         &self,
         unread: &Unread,
         from: i64,
-        to: &mut BytesMut,
+        to: &mut Vec<u8>,
         until_bytes: usize,
     ) -> Result<Option<i64>, Error> {
         unread.encode(from, || self.views.newest(), to, until_bytes)

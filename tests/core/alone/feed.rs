@@ -318,7 +318,7 @@ impl Thread {
         let options = Options { progress_interval_ms: PROGRESS_MS, catch_up_rows: 1, ..Options::default() };
         let mut subscriber = Subscriber::new(Watchers::new(options, ChaCha8Rng::seed_from_u64(0)), feed, lane);
         subscriber.set_early_progress(notifies_early);
-        subscriber.leave_large_revisions_unread();
+        subscriber.leave_events_unread();
         let mut effects = Effects::default();
         subscriber.step(Instant(0), Input::Open { stream: STREAM }, &mut effects);
         let watchers = BTreeMap::new();

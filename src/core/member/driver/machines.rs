@@ -73,7 +73,7 @@ fn subscriber(settings: &Settings, feed: &Arc<Feed>, lane: usize, seed: u64) -> 
     if settings.auto_repair {
         subscriber.wait_for_repairs();
     }
-    subscriber.leave_large_revisions_unread();
+    subscriber.leave_events_unread();
     subscriber.set_early_progress(settings.early_progress);
     subscriber
 }

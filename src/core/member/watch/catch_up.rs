@@ -89,6 +89,7 @@ impl Watchers {
     pub(super) fn serve(&mut self, view: &View, changes: Vec<Changed>, last: i64, mut served: Vec<usize>) {
         let mut round =
             Round::new(view, changes.into_iter(), &self.groups, self.options.fragment_bytes, self.chunks_made);
+        round.keeps_packed = self.leaves_unread && served.len() == 1;
         sometimes!(served.len() > 1, "several watchers caught up together");
         if round.crowd().is_some() {
             served.sort_by_key(|watcher| self.watchers[*watcher].caller != self.cursors.turn);
@@ -141,18 +142,18 @@ impl Watchers {
         let last = chunk.rows.last().filter(|_| chunk.more).map_or(upto, |row| upto.min(row.revision.main - 1));
         let mut changes: Vec<Changed> = changes_of(&chunk, last).collect::<Result<_, _>>()?;
         let count = self.read_previous(view, from, &mut changes);
-        let last = changes.get(count).map_or(last, |next| next.kv.mod_revision - 1);
+        let last = changes.get(count).map_or(last, |next| next.current.kv.mod_revision - 1);
         if last < from {
             sometimes!("one revision was longer than a step of catching up");
             return self.read_long(view, Revision { main: from, sub: 0 }, Vec::new());
         }
-        changes.retain(|changed| changed.kv.mod_revision <= last);
+        changes.retain(|changed| changed.current.kv.mod_revision <= last);
         Ok(Some((changes, last)))
     }
 
     /// Reads the previous values that watchers want, up to the limit of a step. Returns for how many changes.
     fn read_previous(&self, view: &View, from: i64, changes: &mut [Changed]) -> usize {
-        let last = changes.last().map_or(from, |changed| changed.kv.mod_revision);
+        let last = changes.last().map_or(from, |changed| changed.current.kv.mod_revision);
         let watchers = self.cursors.within(from, last).map(|watcher| &self.watchers[watcher]);
         let want_previous: BTreeSet<usize> = watchers.filter(|w| w.wants.prev_kv).map(|w| w.group).collect();
         let mut bytes = 0;
@@ -161,10 +162,10 @@ impl Watchers {
                 return at;
             }
             let mut is_wanted = false;
-            self.groups.of_key(&changed.kv.key, |group| is_wanted |= want_previous.contains(&group));
+            self.groups.of_key(&changed.current.kv.key, |group| is_wanted |= want_previous.contains(&group));
             // The round reads it again after an error, and cancels only the watchers that need it.
-            if is_wanted && let Ok(Some(previous)) = changed.prev(view) {
-                bytes += previous.value.len();
+            if is_wanted && let Ok(read_bytes) = changed.read_previous(view, true) {
+                bytes += read_bytes;
             }
         }
         changes.len()
@@ -196,7 +197,8 @@ impl Watchers {
         let Some(last) = chunk.rows[..count].last().filter(|_| goes_on) else {
             return Ok(Some((changes, main)));
         };
-        let is_large = self.outlines && changes.iter().map(Changed::memory_bytes).sum::<usize>() > LARGE_BYTES.get();
+        let is_large =
+            self.leaves_unread && changes.iter().map(Changed::memory_bytes).sum::<usize>() > LARGE_BYTES.get();
         let long = match is_large {
             true => Long::Outlining(self.begin_outline(view, main)),
             false => Long::Changes(last.revision.sub + 1, changes),
@@ -210,6 +212,7 @@ impl Watchers {
 fn changes_of(chunk: &Rows, last: i64) -> impl Iterator<Item = Result<Changed, Error>> {
     chunk.rows.iter().take_while(move |row| row.revision.main <= last).enumerate().map(|(at, row)| {
         let mut changed = Changed::from(row.decode()?);
+        changed.current.packed = chunk.packed.get(&at).cloned().map(Box::new);
         changed.unread = chunk.unreadable.contains(&at).then_some(row.revision);
         Ok(changed)
     })

@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_proto::mvccpb::{Event, KeyValue, event::EventType};
-use prost::Message;
+use lockstep_proto::mvccpb::{Event, KeyValue};
 
+use super::event::{KeyVersion, PendingEvent};
 use super::groups::Groups;
 use super::intervals::Range;
 use super::response::Events;
-use crate::mvcc::read::{Error, RangeOptions, Read, Revision};
-use crate::mvcc::{View, decode_row};
+use super::unread::Unread;
+use crate::mvcc::View;
+use crate::mvcc::read::{Error, Revision};
 use crate::tunable::Tunable;
 
 /// The options of a watcher that change its responses. They may differ between the watchers of a group.
@@ -63,6 +64,8 @@ pub(super) struct Round<'a> {
     is_crowded: bool,
     /// So many more bytes of previous values may be read.
     pub previous_bytes: usize,
+    /// Whether responses keep packed rows. Otherwise each row is unpacked here, once for all watchers.
+    pub keeps_packed: bool,
     made: BTreeMap<(usize, Wants, usize), Arc<[Chunk]>>,
     fragment_bytes: usize,
     /// The number of chunks made so far, in all rounds.
@@ -71,10 +74,10 @@ pub(super) struct Round<'a> {
 
 #[derive(Debug)]
 pub(super) struct Changed {
-    pub kv: KeyValue,
+    pub current: KeyVersion,
     /// `None` until the previous version of the key has been read; `Some(None)` if there is no previous version.
-    prev: Option<Option<KeyValue>>,
-    /// The row of a put whose `kv` is incomplete. Only a watcher that receives the event reads it, and so can fail.
+    prev: Option<Option<KeyVersion>>,
+    /// The row of a put whose `current` is incomplete. Only a watcher that gets the event reads it, and so can fail.
     pub unread: Option<Revision>,
 }
 
@@ -98,7 +101,7 @@ impl<'a> Round<'a> {
         for changed in changes {
             let mut count = 0_usize;
             if pairs <= MOST_PAIRS.get() {
-                groups.of_key(&changed.kv.key, |group| {
+                groups.of_key(&changed.current.kv.key, |group| {
                     touched.entry(group).or_default().push(kept.len());
                     count += 1;
                 });
@@ -118,6 +121,7 @@ impl<'a> Round<'a> {
             touched,
             is_crowded,
             previous_bytes: usize::MAX,
+            keeps_packed: false,
             made,
             fragment_bytes,
             chunks_made,
@@ -127,9 +131,9 @@ impl<'a> Round<'a> {
     /// If the round is crowded: its first and last revision, and a range with all of its keys.
     pub(super) fn crowd(&self) -> Option<(i64, i64, Range)> {
         let (first, last) = (self.changes.first().filter(|_| self.is_crowded)?, self.changes.last()?);
-        let keys = || self.changes.iter().map(|changed| &changed.kv.key);
+        let keys = || self.changes.iter().map(|changed| &changed.current.kv.key);
         let range = Range { begin: keys().min()?.clone(), ..Range::new(keys().max()?, b"") };
-        Some((first.kv.mod_revision, last.kv.mod_revision, range))
+        Some((first.current.kv.mod_revision, last.current.kv.mod_revision, range))
     }
 
     /// Whether this round serves a group. The first one is always served.
@@ -140,7 +144,7 @@ impl<'a> Round<'a> {
         if self.touched.len() * self.changes.len() > MOST_PAIRS.get() {
             return false;
         }
-        let watched = (0..self.changes.len()).filter(|at| groups.watches(group, &self.changes[*at].kv.key));
+        let watched = (0..self.changes.len()).filter(|at| groups.watches(group, &self.changes[*at].current.kv.key));
         self.touched.insert(group, watched.collect());
         true
     }
@@ -157,7 +161,7 @@ impl<'a> Round<'a> {
 
     /// The revision with which [`Round::chunks`] would begin. This reads and composes nothing.
     pub(super) fn first(&self, group: usize, wants: Wants, from: i64) -> Option<i64> {
-        let mut changed = self.touched.get(&group)?.iter().map(|i| &self.changes[*i].kv);
+        let mut changed = self.touched.get(&group)?.iter().map(|i| &self.changes[*i].current.kv);
         changed.find(|kv| kv.mod_revision >= from && wants.includes(kv)).map(|kv| kv.mod_revision)
     }
 
@@ -165,7 +169,7 @@ impl<'a> Round<'a> {
     /// `None` if they need more than `previous_bytes`.
     pub(super) fn chunks(&mut self, group: usize, wants: Wants, from: i64) -> Result<Option<Arc<[Chunk]>>, Error> {
         let Some(touched) = self.touched.get(&group) else { return Ok(Some(Arc::default())) };
-        let start = touched.partition_point(|i| self.changes[*i].kv.mod_revision < from);
+        let start = touched.partition_point(|i| self.changes[*i].current.kv.mod_revision < from);
         if let Some(made) = self.made.get(&(group, wants, start)) {
             return Ok(Some(made.clone()));
         }
@@ -176,23 +180,25 @@ impl<'a> Round<'a> {
         };
         for i in &touched[start..] {
             let changed = &mut self.changes[*i];
-            let is_delete = changed.kv.version == 0;
-            if !wants.includes(&changed.kv) {
+            if !wants.includes(&changed.current.kv) {
                 continue;
             }
             if let Some(revision) = changed.unread {
-                *changed = decode_row(revision, self.view.row(revision)?)?.into();
+                changed.current = KeyVersion::read(self.view, revision, self.keeps_packed)?;
+                changed.unread = None;
             }
-            let must_read = wants.prev_kv && changed.prev.is_none();
-            if must_read && self.previous_bytes == 0 {
-                return Ok(None);
+            if wants.prev_kv && changed.prev.is_none() {
+                if self.previous_bytes == 0 {
+                    return Ok(None);
+                }
+                let read_bytes = changed.read_previous(self.view, self.keeps_packed)?;
+                self.previous_bytes = self.previous_bytes.saturating_sub(read_bytes);
             }
-            let prev_kv = if wants.prev_kv { changed.prev(self.view)? } else { None };
-            if let Some(read) = prev_kv.as_ref().filter(|_| must_read) {
-                self.previous_bytes = self.previous_bytes.saturating_sub(read.value.len());
+            let mut previous = changed.prev.as_mut().filter(|_| wants.prev_kv).and_then(Option::as_mut);
+            if !self.keeps_packed {
+                previous.as_deref_mut().into_iter().chain([&mut changed.current]).try_for_each(KeyVersion::unpack)?;
             }
-            let r#type = if is_delete { EventType::Delete } else { EventType::Put };
-            chunks.add(Event { r#type: r#type.into(), kv: Some(changed.kv.clone()), prev_kv });
+            chunks.add(PendingEvent { current: changed.current.clone(), previous: previous.cloned() });
         }
         chunks.cut();
         for chunk in &mut chunks.done {
@@ -207,7 +213,7 @@ impl<'a> Round<'a> {
 
 impl From<KeyValue> for Changed {
     fn from(kv: KeyValue) -> Changed {
-        Changed { kv, prev: None, unread: None }
+        Changed { current: kv.into(), prev: None, unread: None }
     }
 }
 
@@ -215,33 +221,27 @@ impl Changed {
     /// A change as the key index knows it.
     pub(super) fn indexed(revision: Revision, key: Bytes, is_put: bool) -> Changed {
         let kv = KeyValue { key, mod_revision: revision.main, version: is_put.into(), ..KeyValue::default() };
-        Changed { kv, prev: None, unread: is_put.then_some(revision) }
+        Changed { unread: is_put.then_some(revision), ..kv.into() }
     }
 
     /// About how much memory it takes, also as an event.
     pub(super) fn memory_bytes(&self) -> usize {
-        let versions = self.prev.iter().flatten().chain([&self.kv]);
-        size_of::<Changed>() + size_of::<Event>() + versions.map(|kv| kv.key.len() + kv.value.len()).sum::<usize>()
+        let versions = self.prev.iter().flatten().chain([&self.current]);
+        size_of::<Changed>() + size_of::<Event>() + versions.map(KeyVersion::encoded_len).sum::<usize>()
     }
 
-    /// Returns the previous version of the key. `None` if this change created the key, or if a compaction removed
-    /// that version.
-    pub(super) fn prev(&mut self, view: &View) -> Result<Option<KeyValue>, Error> {
-        if let Some(known) = &self.prev {
-            return Ok(known.clone());
-        }
-        let is_create = self.kv.version != 0 && self.kv.create_revision == self.kv.mod_revision;
-        let before = RangeOptions { rev: self.kv.mod_revision - 1, ..Default::default() };
-        let prev = match is_create {
-            true => None,
-            false => match view.range(&self.kv.key, b"", before) {
-                Ok(mut found) => found.kvs.pop(),
-                Err(error @ Error::Storage(_)) => return Err(error),
-                Err(Error::Compacted | Error::FutureRev | Error::Overtaken) => None,
-            },
+    /// Reads the previous version of the key, and returns its size. There is none if this change created the key, or if
+    /// a compaction removed that version.
+    pub(super) fn read_previous(&mut self, view: &View, keeps_packed: bool) -> Result<usize, Error> {
+        let kv = &self.current.kv;
+        let is_create = kv.version != 0 && kv.create_revision == kv.mod_revision;
+        let located = match (!is_create).then(|| view.locate(&kv.key, b"", kv.mod_revision - 1, 1)) {
+            Some(Ok((revisions, _))) => revisions.first().copied(),
+            Some(Err(error @ Error::Storage(_))) => return Err(error),
+            None | Some(Err(Error::Compacted | Error::FutureRev | Error::Overtaken)) => None,
         };
-        self.prev = Some(prev.clone());
-        Ok(prev)
+        let previous = located.map(|revision| KeyVersion::read(view, revision, keeps_packed)).transpose()?;
+        Ok(self.prev.insert(previous).as_ref().map_or(0, KeyVersion::encoded_len))
     }
 }
 
@@ -249,7 +249,7 @@ impl Changed {
 #[derive(Default)]
 struct ChunkBuilder {
     done: Vec<Chunk>,
-    events: Vec<Event>,
+    events: Vec<PendingEvent>,
     bytes: usize,
     revisions: usize,
     most_revisions: usize,
@@ -257,14 +257,14 @@ struct ChunkBuilder {
 }
 
 impl ChunkBuilder {
-    fn add(&mut self, event: Event) {
-        if self.events.last().is_none_or(|last| revision(last) != revision(&event)) {
+    fn add(&mut self, event: PendingEvent) {
+        if self.events.last().is_none_or(|last| last.revision() != event.revision()) {
             if self.bytes >= RESPONSE_BYTES.get() || self.revisions >= self.most_revisions {
                 self.cut();
             }
             self.revisions += 1;
         }
-        self.bytes += len(&event);
+        self.bytes += event.encoded_len();
         if self.events.is_empty() {
             // Most responses have one event, and a push would make space for four.
             self.events.reserve_exact(1);
@@ -286,11 +286,11 @@ impl ChunkBuilder {
     }
 
     /// Puts as many events into each fragment as stay below the limit, but at least one.
-    fn cut_fragments(&mut self, events: Vec<Event>, limit: usize) {
-        let mut part: Vec<Event> = Vec::new();
+    fn cut_fragments(&mut self, events: Vec<PendingEvent>, limit: usize) {
+        let mut part: Vec<PendingEvent> = Vec::new();
         let mut bytes = REST_BYTES;
         for event in events {
-            let len = len(&event);
+            let len = event.encoded_len();
             if !part.is_empty() && bytes + len >= limit {
                 self.push(std::mem::take(&mut part), true);
                 bytes = REST_BYTES;
@@ -301,18 +301,13 @@ impl ChunkBuilder {
         self.push(part, false);
     }
 
-    fn push(&mut self, events: Vec<Event>, more: bool) {
-        let (first, last) = (events.first().map_or(0, revision), events.last().map_or(0, revision));
-        self.done.push(Chunk { first, last, events: Arc::new(Events::new(events)), more, number: 0 });
+    fn push(&mut self, events: Vec<PendingEvent>, more: bool) {
+        let first = events.first().map_or(0, PendingEvent::revision);
+        let last = events.last().map_or(0, PendingEvent::revision);
+        let events = match events.iter().any(PendingEvent::is_packed) {
+            true => Events::of(Unread::packed(events)),
+            false => Events::new(events.into_iter().map(PendingEvent::into_event).collect()),
+        };
+        self.done.push(Chunk { first, last, events: Arc::new(events), more, number: 0 });
     }
-}
-
-fn revision(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
-}
-
-/// The size that the event adds to a response.
-fn len(event: &Event) -> usize {
-    let len = event.encoded_len();
-    1 + prost::length_delimiter_len(len) + len
 }

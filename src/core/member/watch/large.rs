@@ -6,8 +6,9 @@ use std::sync::{Arc, Weak};
 use super::catch_up::Long;
 use super::deliver::{Chunk, Wants};
 use super::machine::Watchers;
-use super::outline::{Held, Hold, Outline, Unread};
+use super::outline::{Held, Hold, Outline, OutlinedEvents};
 use super::response::Events;
+use super::unread::Unread;
 use crate::mvcc::View;
 use crate::mvcc::read::Error;
 use crate::ports::clock::Instant;
@@ -64,7 +65,7 @@ impl Watchers {
         let (main, bytes) = (outline.main, self.options.catch_up_bytes);
         let chunk = view.rows_for(outline.next(), self.options.catch_up_rows, bytes, |_| true)?;
         let rows = &chunk.rows[..chunk.rows.partition_point(|row| row.revision.main == main)];
-        let count = outline.extend(view, rows, |key| self.groups.is_behind(key), bytes * PREVIOUS_PER_ROW)?;
+        let count = outline.extend(view, &chunk, |key| self.groups.is_behind(key), bytes * PREVIOUS_PER_ROW)?;
         for row in chunk.unreadable.iter().filter_map(|at| rows[..count].get(*at)) {
             // A row that can be read after all has another length than its head.
             let error = view.with_row(row.revision, |_| Error::Storage("a value was unreadable".to_owned()));
@@ -121,11 +122,12 @@ impl Watchers {
     }
 }
 
-fn chunks(main: i64, responses: Vec<Unread>, made: &mut u64) -> Vec<Chunk> {
+fn chunks(main: i64, responses: Vec<OutlinedEvents>, made: &mut u64) -> Vec<Chunk> {
     let count = responses.len();
-    let chunk = |(nth, unread)| {
+    let chunk = |(nth, outlined)| {
         *made += 1;
-        Chunk { first: main, last: main, events: Arc::new(Events::of(unread)), more: nth + 1 < count, number: *made }
+        let events = Arc::new(Events::of(Unread::in_store(outlined)));
+        Chunk { first: main, last: main, events, more: nth + 1 < count, number: *made }
     };
     responses.into_iter().enumerate().map(chunk).collect()
 }

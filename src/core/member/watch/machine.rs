@@ -151,8 +151,8 @@ pub struct Watchers {
     pub(super) cursors: Cursors,
     /// What has been read of the revisions that are longer than a step of catching up.
     pub(super) long: BTreeMap<i64, Long>,
-    /// Whether very large revisions are outlined.
-    pub(super) outlines: bool,
+    /// Whether responses may have [`Unread`](super::Unread) events.
+    pub(super) leaves_unread: bool,
     pub(super) holds: Holds,
     pub(super) shielded: Shielded,
     pub(super) stalled: Stalled,
@@ -256,7 +256,7 @@ impl Watchers {
             groups: Groups::default(),
             cursors: Cursors::default(),
             long: BTreeMap::new(),
-            outlines: false,
+            leaves_unread: false,
             holds: Holds::default(),
             shielded: Shielded::default(),
             stalled: Stalled::default(),

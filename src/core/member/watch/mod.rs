@@ -41,6 +41,7 @@
 //!    history from the newest view in chunks of 512 rows or 512 KiB. Watchers that need the same rows share a chunk. If
 //!    compaction overtakes a watcher, the watcher is canceled with `compact_revision`.
 //!    A watcher of few keys that begins in the past takes its changes from the key index instead.
+//!    The rows of a watcher that catches up alone stay packed, until its client takes them.
 //! 6. The events of a revision that would take more than 4 MiB stay in the store, until the client takes them.
 //!
 //! # Surprises shared with etcd
@@ -52,6 +53,7 @@ mod account;
 mod catch_up;
 mod cursors;
 mod deliver;
+mod event;
 mod feed;
 mod groups;
 mod intervals;
@@ -63,10 +65,11 @@ mod response;
 mod shield;
 mod stalled;
 mod subscriber;
+mod unread;
 
 pub use account::Account;
 pub use feed::{BACKLOG_CHANGES, Feed};
 pub use machine::{Effect, Input, Options, StreamId, Totals, Watchers};
-pub use outline::Unread;
 pub use response::{Events, MaybeUnread, Response, What};
 pub use subscriber::{Driver, Step, Subscriber};
+pub use unread::Unread;

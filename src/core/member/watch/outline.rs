@@ -1,30 +1,24 @@
 //! The events of a very large revision, such as the deletion of a prefix, without their memory.
 //!
 //! Such a revision is still one response, whose length must be known before its first byte. An [`Outline`] has the key
-//! and the lengths of each change in a few bytes. [`Unread`] events read their rows only while the client takes them.
+//! and the lengths of each change in a few bytes. [`OutlinedEvents`] read their rows only while the client takes them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use lockstep_proto::etcdserverpb::WatchResponse;
+use bytes::{Buf, Bytes};
 use lockstep_proto::mvccpb::{KeyValue, event::EventType};
 use parking_lot::Mutex;
-use prost::Message;
-use prost::encoding::{WireType, decode_varint, encode_key, encode_varint, encoded_len_varint};
+use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 use super::deliver::{REST_BYTES, Wants};
+use super::event::{EVENTS, KV, KeyVersion, PREV_KV, TYPE, TYPE_BYTES, field_bytes};
 use super::groups::Keys;
-use super::response::Events;
+use crate::member::apply::outline::begin_field;
 use crate::mvcc::read::{Error, Read, Revision};
-use crate::mvcc::{Row, View, header, shared_len};
+use crate::mvcc::{Rows, View, damaged_row, fields_of, shared_len};
 
-/// The numbers of the fields `events` of a `WatchResponse`, and `type`, `kv` and `prev_kv` of an `Event`.
-const EVENTS: u32 = 11;
-const TYPE: u32 = 1;
-const KV: u32 = 2;
-const PREV_KV: u32 = 3;
 /// The watcher of a single key unpacks so many changes.
 const PIECE_CHANGES: usize = 64;
 
@@ -79,7 +73,7 @@ pub(super) type Held = Mutex<Hold>;
 
 /// The events of one response, whose rows are still in the store.
 #[derive(Clone, Debug)]
-pub struct Unread {
+pub(super) struct OutlinedEvents {
     outline: Arc<Outline>,
     held: Arc<Held>,
     keys: Keys,
@@ -105,21 +99,21 @@ impl Outline {
         Revision { main: self.main, sub: self.pieces.last().map_or(0, |piece| piece.subs.end) }
     }
 
-    /// Adds the next rows, until it has read `most_bytes` of previous values. It reads those of the keys for which
-    /// `is_watched` holds, so that damage cancels a watcher instead of breaking its response. Returns how many rows.
+    /// Adds the next rows of its revision, until it has read `most_bytes` of previous values. It verifies those of the
+    /// keys for which `is_watched` holds, so that damage cancels a watcher instead of breaking its response. Returns
+    /// how many rows.
     pub(super) fn extend(
         &mut self,
         view: &View,
-        rows: &[Row],
+        chunk: &Rows,
         is_watched: impl Fn(&[u8]) -> bool,
         most_bytes: usize,
     ) -> Result<usize, Error> {
         let mut changes = Vec::new();
         let mut read_bytes = 0;
-        for row in rows {
-            let damaged =
-                || Error::Storage(format!("the row of revision {}.{} is damaged", self.main, row.revision.sub));
-            let found = header(&row.value).ok_or_else(damaged)?;
+        let main = self.main;
+        for (at, row) in chunk.rows.iter().enumerate().take_while(|(_, row)| row.revision.main == main) {
+            let found = fields_of(row.revision, &row.value)?;
             let is_create = !found.tombstone && found.create_revision == self.main;
             let mut previous = None;
             if self.has_previous && !self.is_compacted && !is_create {
@@ -130,7 +124,7 @@ impl Outline {
                 });
                 read_bytes += previous.filter(|_| is_read).map_or(0, |(_, bytes)| bytes);
             }
-            let row_bytes = (!found.tombstone).then_some(row.value.len());
+            let row_bytes = (!found.tombstone).then_some(chunk.row_len(at));
             changes.push(Change { sub: row.revision.sub, key: found.key.to_vec(), row_bytes, previous });
             if read_bytes > most_bytes {
                 break;
@@ -152,7 +146,7 @@ impl Outline {
         let Some(&revision) = located.first() else { return Ok(None) };
         let mut row_bytes = 0;
         match is_read {
-            true => row_bytes = view.with_row(revision, <[u8]>::len)?,
+            true => row_bytes = KeyVersion::read(view, revision, true)?.encoded_len(),
             false => view.with_heads(&located, |_, _, bytes| {
                 row_bytes = bytes;
                 Ok(true)
@@ -169,18 +163,18 @@ impl Outline {
         (keys, wants): (&Keys, Wants),
         fragment_bytes: usize,
         work: &mut usize,
-    ) -> Result<Vec<Unread>, Error> {
+    ) -> Result<Vec<OutlinedEvents>, Error> {
         let subs = 0..self.next().sub;
-        let all =
-            Unread { outline: self.clone(), held: held.clone(), keys: keys.clone(), wants, subs, count: 0, bytes: 0 };
+        let outline = self.clone();
+        let all = OutlinedEvents { outline, held: held.clone(), keys: keys.clone(), wants, subs, count: 0, bytes: 0 };
         let limit = if wants.fragment { fragment_bytes } else { usize::MAX };
-        let mut parts: Vec<Unread> = Vec::new();
+        let mut parts: Vec<OutlinedEvents> = Vec::new();
         *work += all.each(0, |change| {
             let parts_read = [Part::Own, Part::Previous].into_iter().take(1 + usize::from(wants.prev_kv));
             parts_read.filter_map(|part| self.damage.get(&(change.sub, part))).try_for_each(|it| Err(it.clone()))?;
             let bytes = field_bytes(all.event_bytes(change));
             if parts.last().is_none_or(|last| REST_BYTES + last.bytes + bytes >= limit) {
-                parts.push(Unread { subs: change.sub..change.sub, ..all.clone() });
+                parts.push(OutlinedEvents { subs: change.sub..change.sub, ..all.clone() });
             }
             let last = parts.last_mut().expect("there is a part");
             last.subs.end = change.sub + 1;
@@ -230,20 +224,17 @@ impl Piece {
     }
 }
 
-impl Unread {
-    /// A key of the revision, for statistics.
-    pub fn some_key(&self) -> &[u8] {
+impl OutlinedEvents {
+    pub(super) fn some_key(&self) -> &[u8] {
         self.outline.pieces.first().map_or(&[], |piece| &piece.least)
     }
 
-    /// Appends the marshalled events after the position `from`, which is 0 at first, until `to` has `until_bytes`.
-    /// Returns the next position, or `None` after the last event. `newest` is read if the client has taken very long,
-    /// and a compaction may have removed the rows by then.
-    pub fn encode(
+    /// See [`Unread::encode`](super::Unread::encode). A position is a sub revision.
+    pub(super) fn encode(
         &self,
         from: i64,
         newest: impl FnOnce() -> Arc<View>,
-        to: &mut BytesMut,
+        to: &mut Vec<u8>,
         until_bytes: usize,
     ) -> Result<Option<i64>, Error> {
         let held = {
@@ -262,14 +253,6 @@ impl Unread {
             Ok(to.len() < until_bytes)
         })?;
         Ok((next < self.subs.end).then_some(next))
-    }
-
-    /// Reads all events into memory.
-    pub fn read(&self, newest: impl FnOnce() -> Arc<View>) -> Result<Events, Error> {
-        let mut encoded = BytesMut::with_capacity(self.bytes);
-        self.encode(0, newest, &mut encoded, usize::MAX)?;
-        let message = WatchResponse::decode(encoded.freeze());
-        Ok(Events::new(message.map_err(|error| Error::Storage(error.to_string()))?.events))
     }
 
     /// Calls `f` with the watcher's changes from the sub revision `from` on, until `f` returns `false`. Returns how
@@ -309,15 +292,15 @@ impl Unread {
     }
 
     fn event_bytes(&self, change: &Change) -> usize {
-        let deletion =
-            || 2 + field_bytes(field_bytes(change.key.len()) + 1 + encoded_len_varint(self.outline.main as u64));
+        let revision_bytes = 1 + encoded_len_varint(self.outline.main as u64);
+        let deletion = || TYPE_BYTES + field_bytes(field_bytes(change.key.len()) + revision_bytes);
         change.row_bytes.map_or_else(deletion, field_bytes) + self.previous(change).map_or(0, |it| field_bytes(it.1))
     }
 
     /// A deletion without its previous value needs no view.
-    fn encode_event(&self, view: Option<&View>, change: &Change, to: &mut BytesMut) -> Result<(), Error> {
+    fn encode_event(&self, view: Option<&View>, change: &Change, to: &mut Vec<u8>) -> Result<(), Error> {
         let main = self.outline.main;
-        begin_field(EVENTS, self.event_bytes(change), to);
+        begin_field(EVENTS, self.event_bytes(change) as u64, to);
         match change.row_bytes {
             Some(bytes) => encode_row(view, KV, (Revision { main, sub: change.sub }, bytes), to)?,
             None => {
@@ -334,20 +317,10 @@ fn encode_row(
     view: Option<&View>,
     field: u32,
     (revision, bytes): (Revision, usize),
-    to: &mut BytesMut,
+    to: &mut Vec<u8>,
 ) -> Result<(), Error> {
-    begin_field(field, bytes, to);
-    let fits =
-        view.ok_or(Error::Compacted)?.with_row(revision, |row| (row.len() == bytes).then(|| to.put_slice(row)))?;
-    fits.ok_or_else(|| Error::Storage(format!("the row of revision {}.{} has changed", revision.main, revision.sub)))
-}
-
-fn begin_field(field: u32, bytes: usize, to: &mut BytesMut) {
-    encode_key(field, WireType::LengthDelimited, to);
-    encode_varint(bytes as u64, to);
-}
-
-/// The size of a field with so many bytes, and a number below 16.
-fn field_bytes(bytes: usize) -> usize {
-    1 + encoded_len_varint(bytes as u64) + bytes
+    begin_field(field, bytes as u64, to);
+    let before = to.len();
+    view.ok_or(Error::Compacted)?.append_row(revision, to)?;
+    if to.len() == before + bytes { Ok(()) } else { Err(damaged_row(revision, "its length has changed")) }
 }

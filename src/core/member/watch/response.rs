@@ -10,7 +10,7 @@ use lockstep_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use lockstep_proto::mvccpb::Event;
 use prost::Message;
 
-use super::outline::Unread;
+use super::unread::Unread;
 use crate::member::error::EtcdError;
 
 /// One response on a stream.
@@ -103,7 +103,8 @@ impl Events {
         // Each row is an allocation, and has a counter of references.
         const ROWS_BYTES: usize = 96;
         let unread = self.unread.as_ref().map_or(0, |_| size_of::<Unread>());
-        size_of::<Events>() + unread + self.encoded_len + self.list().len() * (size_of::<Event>() + ROWS_BYTES)
+        let count = self.unread.as_ref().map_or(self.list().len(), |unread| unread.kept_count());
+        size_of::<Events>() + unread + self.encoded_len + count * (size_of::<Event>() + ROWS_BYTES)
     }
 
     /// [`Events::message()`], marshalled once and then shared. The complete `WatchResponse` is the marshalled

@@ -65,9 +65,10 @@ impl Subscriber {
         self.watchers.wait_for_repairs();
     }
 
-    /// From now on, the events of very large revisions are [`Unread`](super::Unread).
-    pub fn leave_large_revisions_unread(&mut self) {
-        self.watchers.outlines = true;
+    /// From now on, events may be [`Unread`](super::Unread): those of very large revisions, and those with
+    /// compressed rows of a watcher that catches up alone.
+    pub fn leave_events_unread(&mut self) {
+        self.watchers.leaves_unread = true;
     }
 
     /// Whether the driver calls [`Subscriber::notify_early`].

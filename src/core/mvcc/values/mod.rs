@@ -36,6 +36,7 @@ use self::compress::Compressor;
 use self::dictionary::Dictionaries;
 pub(super) use self::dictionary::{Known, NO_DICTIONARY, UNCOMPRESSED};
 use self::hot::Hot;
+pub(crate) use self::source::PackedRow;
 pub(super) use self::source::{Source, unpack};
 use self::space::Space;
 pub(super) use self::stub::{Stored, Stub};

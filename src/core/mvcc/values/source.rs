@@ -14,6 +14,7 @@ use super::stub::{Stored, Stub};
 use crate::mvcc::ahead::Ahead;
 use crate::mvcc::blocks::Blocks;
 use crate::mvcc::read::{Error, Revision};
+use crate::mvcc::row::damaged_row;
 
 thread_local! {
     static CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
@@ -37,7 +38,60 @@ pub(in crate::mvcc) struct Scan<'a> {
     ahead: Option<Ahead>,
 }
 
+/// A compressed row that is read and verified. It needs no view, so a compaction may remove it from the store.
+#[derive(Clone)]
+pub(crate) struct PackedRow {
+    revision: Revision,
+    packed: Bytes,
+    row_len: u32,
+    dictionary: u32,
+    dictionaries: Known,
+}
+
+impl std::fmt::Debug for PackedRow {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("PackedRow").field(&self.revision).finish()
+    }
+}
+
+impl PackedRow {
+    pub(crate) fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    pub(crate) fn row_len(&self) -> usize {
+        self.row_len as usize
+    }
+
+    /// Unpacks the row to the end of `out`. After an error, a part of it may be there.
+    pub(crate) fn append(&self, out: &mut Vec<u8>) -> Result<(), Error> {
+        let is_unpacked = unpack(&self.dictionaries, self.dictionary, &self.packed, self.row_len(), out);
+        if is_unpacked { Ok(()) } else { Err(damaged_row(self.revision, "it cannot be decompressed")) }
+    }
+
+    pub(crate) fn unpack(&self) -> Result<Bytes, Error> {
+        let mut row = Vec::with_capacity(self.row_len());
+        self.append(&mut row).map(|()| row.into())
+    }
+}
+
 impl Source {
+    /// Takes the verified bytes of a row, and returns the row. If it is compressed, that is only its head, and the row
+    /// as it is packed.
+    pub(in crate::mvcc) fn keep(
+        &self,
+        revision: Revision,
+        stub: &Stub<'_>,
+        packed: Bytes,
+    ) -> (Bytes, Option<PackedRow>) {
+        let &Stub { row_len, dictionary, header, .. } = stub;
+        if dictionary == UNCOMPRESSED {
+            return (packed, None);
+        }
+        let dictionaries = self.dictionaries.clone();
+        (Bytes::copy_from_slice(header), Some(PackedRow { revision, packed, row_len, dictionary, dictionaries }))
+    }
+
     /// A row that may be read again soon.
     pub(in crate::mvcc) fn row(&self, revision: Revision, stub: &Stub<'_>) -> Result<Bytes, Error> {
         self.hot.get(revision, || {
@@ -58,7 +112,7 @@ impl Source {
         Scan { source: self, ahead: None }
     }
 
-    pub(super) fn packed(&self, stub: &Stub<'_>) -> Result<Vec<u8>, Error> {
+    pub(in crate::mvcc) fn packed(&self, stub: &Stub<'_>) -> Result<Vec<u8>, Error> {
         let mut packed = Vec::new();
         self.append_packed(stub, &mut packed).map(|()| packed)
     }
