@@ -8,7 +8,7 @@ use crate::report::Run;
 
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct Artifacts {
-    /// Write pictures to this folder: reach.svg, answers.svg, both as summary.svg, logs.svg, cause.svg and run.html
+    /// Write pictures to this folder: summary.svg, reach.svg, answers.svg, logs.svg, cause.svg and run.html
     #[arg(long, value_name = "FOLDER")]
     pub pictures: Option<PathBuf>,
     /// Write porcupine.jsonl, history.edn for Jepsen, and shiviz.log to this folder

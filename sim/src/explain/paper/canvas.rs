@@ -29,6 +29,23 @@ impl Canvas {
         self.write(at, colour, "", &shortened(text, ((WIDTH - at.0) / CHARACTER) as usize));
     }
 
+    /// Wraps text into at most so many lines, below the line at `y`. Returns the position of the last line.
+    pub(super) fn paragraph(&mut self, mut y: f64, text: &str, max_lines: usize) -> f64 {
+        let columns = ((WIDTH - 24.0) / CHARACTER) as usize;
+        let mut lines = text.lines().map(str::trim).peekable();
+        let mut rest = "";
+        for left in (0..max_lines).rev() {
+            let Some(line) = Some(rest).filter(|rest| !rest.is_empty()).or_else(|| lines.next()) else { break };
+            let blank = line.char_indices().nth(columns).and_then(|(end, _)| line[..end].rfind(' '));
+            let (shown, behind) = line.split_at(blank.unwrap_or(line.len()));
+            rest = behind.trim_start();
+            let is_cut = left == 0 && (!rest.is_empty() || lines.peek().is_some());
+            y += 16.0;
+            self.text((12.0, y), INK, &format!("{shown}{}", if is_cut { " …" } else { "" }));
+        }
+        y
+    }
+
     pub(super) fn centred(&mut self, at: Point, colour: &str, text: &str) {
         self.write(at, colour, " text-anchor=\"middle\"", text);
     }

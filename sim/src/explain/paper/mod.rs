@@ -11,21 +11,44 @@ mod reach;
 use std::ops::Range;
 
 pub use self::answers::answers;
+use self::canvas::{Canvas, GREEN, ORANGE, RED};
 pub use self::cause::cause;
 pub use self::logs::logs;
 pub(crate) use self::plot::Column;
 pub use self::plot::plot;
 pub use self::reach::reach;
 use crate::figures::Leadership;
-use crate::report::Run;
+use crate::report::{Run, Verdict};
 use crate::timeline::Timeline;
 
-/// Who reaches whom, above the answered requests.
-pub(crate) fn summary(run: &Run) -> String {
-    let mut canvas = canvas::Canvas::default();
-    let top = reach::draw(&mut canvas, run);
+/// The most lines that a summary has for the explanation of its verdict.
+const STORY_LINES: usize = 6;
+
+/// The verdict, who reaches whom, and the answered requests.
+pub fn summary(run: &Run) -> String {
+    let mut canvas = Canvas::default();
+    let top = draw_verdict(&mut canvas, run);
+    let top = reach::draw(&mut canvas, run, top);
     let height = answers::draw(&mut canvas, run, top);
-    canvas.finish("Who reaches whom, and the answered requests", height)
+    canvas.finish("The verdict, who reaches whom, and the answered requests", height)
+}
+
+/// Returns the lower edge.
+fn draw_verdict(canvas: &mut Canvas, run: &Run) -> f64 {
+    let verdict = &run.report.verdict;
+    let (colour, detail, story) = match verdict {
+        Verdict::Ok => (GREEN, String::new(), String::new()),
+        Verdict::Limit(met) => (ORANGE, String::new(), met.to_string()),
+        Verdict::Unknown { checker, story } => (ORANGE, format!(": {checker}"), story.clone()),
+        Verdict::Fail { checker, place, story } => {
+            (RED, format!(" at {}: {checker}: {place}", seconds(run.report.simulated_us)), story.clone())
+        }
+    };
+    let bug = run.report.knobs.mutation.map_or(String::new(), |mutation| format!(" with {}", mutation.name()));
+    canvas.title(20.0, &format!("Verdict{bug}: {}{detail}", verdict.word()));
+    let bottom = canvas.paragraph(20.0, &story, STORY_LINES) + 8.0;
+    canvas.rectangle((0.0, 4.0), (6.0, bottom - 4.0), colour);
+    bottom
 }
 
 fn seconds(us: u64) -> String {

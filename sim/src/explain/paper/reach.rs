@@ -24,20 +24,20 @@ type State = (u64, u64, Health);
 
 pub fn reach(run: &Run) -> String {
     let mut canvas = Canvas::default();
-    let height = draw(&mut canvas, run);
+    let height = draw(&mut canvas, run, 0.0);
     canvas.finish("Who reaches whom", height)
 }
 
-pub(super) fn draw(canvas: &mut Canvas, run: &Run) -> f64 {
+pub(super) fn draw(canvas: &mut Canvas, run: &Run, top: f64) -> f64 {
     let (states, members, leaderships) = (states(run), members(run), leaderships(run));
     let shown = shown(run, &states);
     let part = format!(": states {} to {} of {}", shown.start + 1, shown.end, states.len());
-    canvas.title(20.0, &format!("Who reaches whom{}", if shown.len() < states.len() { &part } else { "" }));
+    canvas.title(top + 20.0, &format!("Who reaches whom{}", if shown.len() < states.len() { &part } else { "" }));
     let rows = shown.len().div_ceil(COLUMNS).max(1);
     let columns = shown.len().div_ceil(rows);
     for (panel, (from_us, to_us, health)) in states[shown].iter().enumerate() {
         let (column, row) = ((panel % columns) as f64, (panel / columns) as f64);
-        let centre = ((column + 0.5) * WIDTH / columns as f64, 100.0 + row * ROW);
+        let centre = ((column + 0.5) * WIDTH / columns as f64, top + 100.0 + row * ROW);
         let leader = leaderships.iter().find(|(_, time)| time.contains(&(to_us - 1))).map(|(leader, _)| *leader);
         let place = |nth: usize| {
             let angle = TAU * nth as f64 / members.len() as f64;
@@ -73,7 +73,7 @@ pub(super) fn draw(canvas: &mut Canvas, run: &Run) -> f64 {
         (ORANGE, "slow or lossy"),
         (GRID, "down, paused or without clients"),
     ];
-    let bottom = 40.0 + rows as f64 * ROW;
+    let bottom = top + 40.0 + rows as f64 * ROW;
     canvas.legend(bottom, &legend);
     bottom + 12.0
 }
