@@ -288,6 +288,9 @@ knobs! {
     /// If this is not 0, only the checkers that the run's mutation names take part. `lockstep-sim mutants` sets it:
     /// otherwise another checker could object to the same bug earlier, and the named ones would never be tested.
     named_checkers_only = 0,
+    /// If this is not 0, only the checkers that judge what clients can see take part, and there are no audits.
+    /// `--checkers clients` sets it. A run with an operator ignores it.
+    client_checkers_only = 0,
 }
 
 /// How much goes wrong in a run.

@@ -168,6 +168,25 @@ fn scenarios_fail_with_the_bugs_that_they_are_about() {
     sim.prints("replay file", |line| line.contains("expected ") && line.ends_with(": it does"));
 }
 
+/// The first scenario once shrank to two members and a wipe, which needed no bug to break a rule.
+#[test]
+fn a_shrunk_scenario_needs_its_bug() {
+    let Some(sim) = Sim::find() else { return };
+    let small = sim.dir.path().join("small");
+    sim.load("wiped-member", None);
+    for (checkers, failure) in [("all", "admission: a member takes part twice"), ("clients", "stale-reads: stale read")]
+    {
+        let options = format!("file --mutation wiped-member-unguarded --checkers {checkers}");
+        sim.prints(&format!("replay {options}"), |line| line.ends_with(&format!("fail: {failure}")));
+        assert!(sim.run(&format!("explain {options} --pictures pictures")).0);
+        assert!(fs::read_to_string(sim.dir.path().join("pictures/summary.svg")).unwrap().contains(failure));
+        sim.prints(&format!("shrink {options} -o small --budget 10s"), |line| line.ends_with(failure));
+        sim.prints("replay small", |line| line.ends_with(&format!("fail: {failure}")));
+        fs::write(&small, fs::read_to_string(&small).unwrap().replace("mutation ", "# mutation ")).unwrap();
+        sim.prints("replay small", |line| line == "verdict     ok");
+    }
+}
+
 #[test]
 fn an_explanation_shows_the_cause() {
     let Some(sim) = Sim::find() else { return };

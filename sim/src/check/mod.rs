@@ -362,6 +362,10 @@ impl Objection {
     }
 }
 
+/// The checkers that the knob `client_checkers_only` keeps.
+const OF_CLIENTS: [&str; 8] =
+    ["rights", "stale-reads", "linearizability", "invariant-sum", "watches", "leases", "locks", "v2"];
+
 /// All checkers, for a run with these knobs. Each event is shown to the checkers in this order, and the first
 /// objection ends the run. So a checker that reports a cause comes before the checkers that report its
 /// consequences.
@@ -369,7 +373,7 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
     let members = knobs.members;
     // Seeds and their records have `go-clients`. Other scenarios keep the verdicts that they were written for.
     let progress_ms = if knobs.go_clients.is_empty() && knobs.pre_vote > 0 { knobs.core_ms } else { 0 };
-    vec![
+    let mut checkers: Vec<Box<dyn Checker>> = vec![
         Box::new(election_safety::ElectionSafety::default()),
         Box::new(durability::Durability::new(members)),
         Box::new(log_matching::LogMatching::new()),
@@ -409,7 +413,9 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(model::Model::new(knobs)),
         Box::new(liveness::Progress::new(members, progress_ms)),
         Box::new(availability::Availability::new(knobs)),
-    ]
+    ];
+    checkers.retain(|checker| knobs.client_checkers_only == 0 || OF_CLIENTS.contains(&checker.name()));
+    checkers
 }
 
 fn object(place: &'static str, story: String) -> Result<(), Objection> {

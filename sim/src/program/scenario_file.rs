@@ -3,6 +3,7 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use clap::ValueEnum;
 use lockstep_core::Mutation;
 
 use super::options::{check_compiled_in, parse_knob, parse_mutation};
@@ -23,11 +24,24 @@ pub(crate) struct ScenarioArgs {
     /// Deliberate bug to enable, instead of that of the file
     #[arg(long, value_name = "NAME", value_parser = parse_mutation)]
     pub mutation: Option<Mutation>,
+    /// The checkers that judge the run, instead of those of the file
+    #[arg(long, value_name = "WHICH")]
+    pub checkers: Option<Checkers>,
+}
+
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Checkers {
+    /// Also those of the members' internal rules
+    All,
+    /// Only those that judge what clients can see
+    Clients,
 }
 
 impl ScenarioArgs {
     pub(super) fn read(&self) -> Result<Scenario, String> {
         let knobs = self.knobs.iter().cloned().chain(self.seed.map(|seed| ("draw_seed".to_owned(), seed)));
+        let only_clients = self.checkers.map(|checkers| u64::from(checkers == Checkers::Clients));
+        let knobs = knobs.chain(only_clients.map(|value| ("client_checkers_only".to_owned(), value)));
         let scenario = read_to_simulate(&self.file)?.with_knobs(&knobs.collect::<Vec<_>>())?;
         check_compiled_in(self.mutation)?;
         Ok(match self.mutation {
@@ -44,7 +58,10 @@ impl ScenarioArgs {
     pub(super) fn repro(&self, seed: Option<u64>) -> String {
         let knobs = self.knobs.iter().map(|(name, value)| format!(" --knob {name}={value}"));
         let mutation = self.mutation.map(|mutation| format!(" --mutation {}", mutation.name()));
-        let options: String = knobs.chain(mutation).chain(seed.map(|seed| format!(" --seed {seed}"))).collect();
+        let checkers = self.checkers.and_then(|checkers| checkers.to_possible_value());
+        let checkers = checkers.map(|value| format!(" --checkers {}", value.get_name()));
+        let seed = seed.map(|seed| format!(" --seed {seed}"));
+        let options: String = knobs.chain(mutation).chain(checkers).chain(seed).collect();
         format!("lockstep-sim replay {}{options}", self.file.display())
     }
 }

@@ -5,13 +5,15 @@ use std::time::{Duration, Instant};
 
 use super::options::{can_write, parse_budget, write_file};
 use super::output::Source;
+use super::scenario_file::ScenarioArgs;
 use super::{CommandError, Console, Outcome};
+use crate::report::Verdict;
 use crate::scenario::{Expect, Scenario};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Args {
-    /// Scenario file that fails
-    file: PathBuf,
+    #[command(flatten)]
+    scenario: ScenarioArgs,
     /// File to write the minimized scenario to
     #[arg(short, long, value_name = "FILE")]
     output: PathBuf,
@@ -21,13 +23,16 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
-    let scenario = super::scenario_file::read_to_simulate(&args.file)?;
+    let (scenario, file) = (args.scenario.read()?, args.scenario.file.display());
     can_write(&args.output, "scenario")?;
     let lines = event_lines(&scenario);
-    let Some(signature) = signature_of(&scenario.to_string()) else {
-        let message = format!("{} does not fail, so there is nothing to shrink", args.file.display());
-        return Err(CommandError::Usage(message));
+    let Some(signature) = verdict_of(&scenario).and_then(|verdict| verdict.signature()) else {
+        return Err(CommandError::Usage(format!("{file} does not fail, so there is nothing to shrink")));
     };
+    if let Some(failure) = verdict_without_bug(&scenario).and_then(|verdict| verdict.signature()) {
+        let message = format!("{file} also fails without its deliberate bug ({failure}): shrink it without the bug");
+        return Err(CommandError::Usage(message));
+    }
     let begun = Instant::now();
     let terminal = console.terminal;
     let small = smaller(&scenario, &signature, begun + args.budget, &mut |what| {
@@ -58,7 +63,7 @@ pub(crate) struct Small {
 }
 
 /// Searches until the deadline for smaller scenarios that fail with this signature, and returns the smallest of
-/// them.
+/// them. If the scenario has a deliberate bug, each smaller one must pass without it.
 pub(crate) fn smaller(
     scenario: &Scenario,
     signature: &str,
@@ -66,26 +71,22 @@ pub(crate) fn smaller(
     progress: &mut dyn FnMut(&str),
 ) -> Small {
     let mut runs = 0;
-    let fails_clean = |scenario: &Scenario| {
-        let clean = scenario.clone().with_mutation(None);
-        signature_of(&clean.to_string()).as_deref() == Some(signature)
+    // A limit is a broken rule, too, so a smaller scenario must not meet one that the given scenario avoids.
+    let limits = |verdict: Verdict| match verdict {
+        Verdict::Ok => Some(String::new()),
+        Verdict::Limit(met) => Some(met.names()),
+        Verdict::Fail { .. } | Verdict::Unknown { .. } => None,
     };
-    // If the given scenario fails only with its deliberate bug, the same must hold for each smaller scenario.
-    // Otherwise the shrinker could end at a failure that has nothing to do with the bug.
-    let is_to_blame = scenario.knobs.mutation.is_some() && !fails_clean(scenario);
-    // Print each candidate and run the printed text, because `lockstep-sim replay` will run the result from its
-    // text, too.
+    let allowed = verdict_without_bug(scenario).and_then(limits);
     let mut try_run = |candidate: &Scenario| {
         if Instant::now() >= deadline {
             return None;
         }
         runs += 1;
-        let found = signature_of(&candidate.to_string())?;
-        if is_to_blame && found == signature {
-            runs += 1;
-            return (!fails_clean(candidate)).then_some(found);
-        }
-        Some(found)
+        let found = verdict_of(candidate)?.signature().filter(|found| found == signature)?;
+        let Some(verdict) = verdict_without_bug(candidate) else { return Some(found) };
+        runs += 1;
+        limits(verdict).filter(|met| met.is_empty() || Some(met) == allowed.as_ref()).map(|_| found)
     };
     let mut small = crate::shrink::shrink(scenario, signature, &mut try_run, progress);
     small.expect = Expect::Fail(signature.to_owned());
@@ -99,8 +100,16 @@ pub(crate) fn event_lines(scenario: &Scenario) -> u64 {
     (scenario.events.len() + scenario.exceptions.len()) as u64
 }
 
-fn signature_of(text: &str) -> Option<String> {
+/// Runs the printed scenario, because `lockstep-sim replay` will run the result from its text, too.
+fn verdict_of(scenario: &Scenario) -> Option<Verdict> {
+    let text = scenario.to_string();
     // A line for the director may name a client that the shrinker has removed.
-    Scenario::parse(text).ok()?;
-    Source::Text(text.to_owned()).play().verdict.signature()
+    Scenario::parse(&text).ok()?;
+    Some(Source::Text(text).play().verdict)
+}
+
+/// `None` if the scenario has no deliberate bug.
+fn verdict_without_bug(scenario: &Scenario) -> Option<Verdict> {
+    scenario.knobs.mutation?;
+    verdict_of(&scenario.clone().with_mutation(None))
 }

@@ -50,8 +50,8 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     }
     let (mut columns, mut remarks) = (Vec::new(), String::new());
     for (value, scenario) in values.iter().zip(&varied) {
-        let one =
-            ScenarioArgs { file: args.file.clone(), knobs: vec![(name.clone(), *value)], seed: None, mutation: None };
+        let knobs = vec![(name.clone(), *value)];
+        let one = ScenarioArgs { file: args.file.clone(), knobs, seed: None, mutation: None, checkers: None };
         let series = Series::run(console, scenario, (args.seeds, jobs(args.jobs)), |out, row| {
             args.format.row(out, Some((name, *value)), row, &one.repro(row.seed))
         })?;

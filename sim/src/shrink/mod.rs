@@ -292,10 +292,12 @@ fn shift_operations(scenario: &mut Scenario, later_ms: u64) {
 }
 
 /// Resets the knobs to the defaults of a scenario. The numbers of machines and clients and the lengths of the
-/// phases remain. So do the server's default features: without one, the same signature may have another cause.
+/// phases remain. So do the selection of checkers, and the server's default features: without one, the same signature
+/// may have another cause.
 fn plain_knobs(scenario: &mut Scenario) {
     let Knobs { members, spares, clients, safety_ms, core_ms, rest_ms, .. } = scenario.knobs;
     let mut plain = Knobs::plain(members, scenario.until_ms());
+    plain.client_checkers_only = scenario.knobs.client_checkers_only;
     let Knobs { ref go_clients, auto_defrag, mutation, .. } = scenario.knobs;
     (plain.go_clients, plain.auto_defrag, plain.mutation) = (go_clients.clone(), auto_defrag, mutation);
     let Knobs { early_election, propose_again, relay, auto_repair, publish, strict_reconfig, .. } = scenario.knobs;

@@ -52,7 +52,7 @@ pub(super) fn stored_members(site: &mut Site, id: u64, view: &View) -> Result<()
     let machine = site.machine(id);
     let reported = machine.unaudited_members.take_if(|(index, _)| *index <= view.applied_index());
     let Some((_, running)) = reported.filter(|(index, _)| *index == view.applied_index()) else { return Ok(()) };
-    if machine.may_fail() || machine.member.disk().crashed() || site.knobs.named_checkers_only > 0 {
+    if machine.may_fail() || machine.member.disk().crashed() || !has_all_checkers(site) {
         return Ok(());
     }
     let compare = |loaded: Membership| match running.is_stored_as(&loaded) {
@@ -78,7 +78,11 @@ pub(super) fn at_the_end(site: &mut Site) -> Result<(), Failure> {
 
 pub(super) fn is_due(site: &Site, id: u64) -> bool {
     let is_sound = !site.machines[&id].may_fail() && site.takes_part(id) && site.cluster.belongs(id);
-    is_sound && site.knobs.audit_seed > 0 && site.knobs.named_checkers_only == 0
+    is_sound && site.knobs.audit_seed > 0 && has_all_checkers(site)
+}
+
+fn has_all_checkers(site: &Site) -> bool {
+    site.knobs.named_checkers_only == 0 && site.knobs.client_checkers_only == 0
 }
 
 fn is_at_rest(member: &mut SimMember, may_keep_snapshot: bool) -> Audit {

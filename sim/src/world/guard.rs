@@ -121,13 +121,13 @@ impl Simulation {
         let sender = delivered().next().map(|it| it.from()).filter(|it| !may_be_open && !answers.vouching.contains(it));
         let is_open = guard.is_open();
         self.site.machine(at).is_guarded = !is_open;
-        self.site.note(demand(!is_due || !effects.is_empty(), at, "a guard neither asks, delivers nor stops"));
+        self.site.note_internal(demand(!is_due || !effects.is_empty(), at, "a guard neither asks, delivers nor stops"));
         if is_open && !may_be_open {
             self.site.tell(at, Fact::GuardOpens(&Vec::from_iter(delivered().map(|it| it.r#type()))));
         }
         if let Some(peer) = sender {
             let story = format!("member {at} hears member {peer}, which has not answered that it is new");
-            self.site.note(Err(Failure { checker: "admission", place: "guard opens too early", story }));
+            self.site.note_internal(Err(Failure { checker: "admission", place: "guard opens too early", story }));
         }
         for effect in effects {
             let answers = &mut self.site.running_mut(at)?.0.answers;

@@ -138,7 +138,11 @@ impl Site {
         let is_refused = self.has_guards && own.is_stranger_to(theirs);
         if is_refused && !self.is_operated() && !self.was_wiped(at) && !self.was_wiped(peer) {
             let story = format!("member {at} with {own:?} refuses member {peer} with {theirs:?}");
-            self.note(Err(Failure { checker: "admission", place: "members of one history are strangers", story }));
+            self.note_internal(Err(Failure {
+                checker: "admission",
+                place: "members of one history are strangers",
+                story,
+            }));
         }
         is_refused
     }

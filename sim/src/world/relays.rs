@@ -9,8 +9,8 @@ use crate::limits::Circumstance;
 /// The relay of this member has had a tick, and `has_probed` in it.
 pub(super) fn audit(site: &mut Site, id: u64, has_probed: bool) -> Result<(), Failure> {
     let fail = |place, story| Err(Failure { checker: "availability", place, story });
-    let voters = site.voters();
-    let is_plain = site.knobs.spares + site.knobs.plain_member == 0 && !site.is_operated();
+    let (voters, knobs) = (site.voters(), &site.knobs);
+    let is_plain = knobs.spares + knobs.plain_member + knobs.client_checkers_only == 0 && !site.is_operated();
     let Some(health) = health::settled(site, 2).filter(|it| is_plain && it.members.is_empty()) else { return Ok(()) };
     // A member that has missed its own removal gets no answers.
     let has_leader = || site.cluster.belongs(id) && !site.leaders().is_empty();

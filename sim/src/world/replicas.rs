@@ -35,7 +35,11 @@ impl Site {
     pub(super) fn judge_promotion(&mut self, id: u64, flag: &str) {
         if self.has_replica_flag(id) {
             let story = format!("member {id} runs with --replica, but {flag} would promote it");
-            self.note(Err(Failure { checker: "admission", place: "automation gives a replica a vote", story }));
+            self.note_internal(Err(Failure {
+                checker: "admission",
+                place: "automation gives a replica a vote",
+                story,
+            }));
         }
     }
 }

@@ -139,6 +139,13 @@ impl Site {
         }
     }
 
+    /// Like [`Site::note`], for a rule that no client can see, and after which the run could go on.
+    pub(super) fn note_internal(&mut self, outcome: Result<(), Failure>) {
+        if self.knobs.client_checkers_only == 0 {
+            self.note(outcome);
+        }
+    }
+
     /// Shows an event to all checkers. They know only one history, so the fleet judges runs with an operator.
     pub(super) fn show(&mut self, seen: &Seen) -> Result<(), Failure> {
         if self.is_operated() || self.wiped.hides(seen) {
