@@ -93,3 +93,19 @@ fn a_keep_alive_reaches_the_next_leader_at_once() {
     assert!(!trace.contains("of lease 7: 0 s"), "{trace}");
     assert!(trace.matches("of lease 7: 2 s").count() > 25, "{trace}");
 }
+
+/// A step of the keeper proposes 32 of the 40 checkpoints. The keep-alive arrives before the next step, which records
+/// the time that was left before it. That is safe, because the answer waits for the reset. `lease-times` once objected.
+#[test]
+fn a_keep_alive_waits_for_a_queued_checkpoint_and_its_reset() {
+    let grants: String = (1..=40).map(|id| format!("2s client {id} at 1 grant {id} 3\n")).collect();
+    for (keep_ms, recorded_s) in [(2_552, 3), (3_152, 2)] {
+        let trace = played(&format!(
+            "members 1\nuntil 12s\nknob clients 40\nknob sizes_seed 1\nknob stage_us 5000\n\
+             knob lease_checkpoint_ms 500\n{grants}{keep_ms}ms client 40 at 1 keep 40 every 2s\n"
+        ));
+        let parts = [&format!(" 40:{recorded_s}]"), "checkpoint 40:0]", "of lease 40: 3 s"];
+        let [checkpoint, reset, answer] = parts.map(|part| trace.find(part).expect(part));
+        assert!(checkpoint < reset && reset < answer, "{trace}");
+    }
+}

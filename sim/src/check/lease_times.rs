@@ -2,6 +2,7 @@
 //!
 //! * A keep-alive succeeds exactly if the lease exists, has not expired, and has no checkpoint.
 //! * `LeaseTimeToLive` and checkpoints have the remaining time. No checkpoint is written without need.
+//! * A busy keeper may have queued a checkpoint that is due. A keep-alive then waits for it, and for its reset.
 //! * Only an expired lease is revoked.
 //! * A keeper does not rest while a revocation, a checkpoint or the reset of one is due.
 //! * At the same applied index, all keepers know the same leases and checkpoints, also after restarts and snapshots.
@@ -59,6 +60,8 @@ struct Lease {
     touched_ms: u64,
     /// A keep-alive waits for the reset of the checkpoint.
     is_awaited: bool,
+    /// The expiry before that keep-alive, if the keeper may have queued a checkpoint by then.
+    queued_expires_ms: Option<u64>,
     is_checkpointing: bool,
     is_revoking: bool,
 }
@@ -105,7 +108,7 @@ impl Keeper {
             Change::Checkpointed { id, remaining_s } => {
                 if let Some(lease) = self.leases.get_mut(&id) {
                     (lease.checkpoint_s, lease.touched_ms) = (remaining_s, self.now_ms);
-                    (lease.is_checkpointing, lease.is_awaited) = (false, false);
+                    (lease.is_checkpointing, lease.is_awaited, lease.queued_expires_ms) = (false, false, None);
                 }
             }
         }
@@ -144,6 +147,13 @@ impl Keeper {
 
     fn renewed(&mut self, id: i64, ttl_s: Option<i64>) -> Result<(), Objection> {
         let now_ms = self.now_ms;
+        if let Some(lease) = self.leases.get_mut(&id)
+            && ttl_s.is_none()
+            && self.busy_since_ms.is_some()
+            && lease.is_due(lease.left_ms(now_ms), self.checkpoint_ms)
+        {
+            lease.queued_expires_ms = lease.queued_expires_ms.or(lease.expires_ms);
+        }
         let place = match (self.leases.get_mut(&id), ttl_s) {
             (None, Some(0)) => return Ok(()),
             (Some(lease), None) if lease.has_expired(now_ms) => return Ok(()),
@@ -193,8 +203,10 @@ impl Keeper {
             lease.is_checkpointing = true;
             // A step proposes a limited number of checkpoints, and leaves the others to the next steps.
             let queued_ms = self.busy_since_ms.map_or(0, |since_ms| self.now_ms.saturating_sub(since_ms)) as i64;
-            let is_rounded_up = (0..1_000 + queued_ms).contains(&(remaining_ttl * 1_000 - lease.left_ms(self.now_ms)));
-            let is_due = lease.ttl_s * 1_000 - lease.left_ms(self.now_ms) >= self.checkpoint_ms as i64;
+            let former_ms = lease.queued_expires_ms.take().map(|expires_ms| expires_ms as i64 - self.now_ms as i64);
+            let left_ms = former_ms.unwrap_or(lease.left_ms(self.now_ms));
+            let is_rounded_up = (0..1_000 + queued_ms).contains(&(remaining_ttl * 1_000 - left_ms));
+            let is_due = lease.is_due(left_ms, self.checkpoint_ms);
             let is_right = if remaining_ttl == 0 { lease.checkpoint_s > 0 } else { is_rounded_up && is_due };
             if is_right || !self.has_rested {
                 return Ok(());
@@ -243,7 +255,12 @@ impl Lease {
     }
 
     fn has_checkpoint(&self) -> bool {
-        self.checkpoint_s > 0 || self.is_checkpointing
+        self.checkpoint_s > 0 || self.is_checkpointing || self.queued_expires_ms.is_some()
+    }
+
+    /// Whether the lease needs a checkpoint when so much of its time is left.
+    fn is_due(&self, left_ms: i64, checkpoint_ms: u64) -> bool {
+        self.ttl_s * 1_000 - left_ms >= checkpoint_ms as i64
     }
 }
 
