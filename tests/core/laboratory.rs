@@ -144,6 +144,23 @@ fn a_result_names_snapshots_and_unused_lines() {
 }
 
 #[test]
+fn a_run_with_an_operator_gives_no_figures() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("a.scenario");
+    std::fs::write(&file, "members 3\nuntil 9s\n2s operator crash 1,2,3").unwrap();
+    for (options, part) in [
+        ("--json", r#""longest_gap_ms":null"#),
+        ("--json", r#""elections":null,"leases_lost":null,"members":{},"snapshots":null"#),
+        ("--csv", ",ok,all,,,,,,,,\n"),
+        ("--seed 1", "figures     not counted"),
+        ("--seeds 1..1", "figures     not counted"),
+    ] {
+        let output = program("replay", file.to_str().unwrap(), options);
+        assert!(output.contains(part), "{output}");
+    }
+}
+
+#[test]
 fn a_sweep_shows_what_check_quorum_is_for_and_a_seed_repeats_its_run() {
     let file = gallery("howard-abraham-stuck-leader.scenario");
     let csv = program("sweep", &file, "--knob check_quorum=0,1 --seeds 1..2 --csv");

@@ -16,9 +16,14 @@ use crate::health::Health;
 use crate::history::Outcome;
 use crate::timeline::{Arrow, Span};
 
+/// What stands in the place of figures that were not counted.
+pub(crate) const NOT_COUNTED: &str = "not counted in a run with an operator";
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Figures {
+    /// False for a run with an operator, which no [`Meter`] sees. The other fields then mean nothing.
+    pub are_counted: bool,
     pub all: Served,
     /// By the member that has received the requests.
     pub members: BTreeMap<u64, Served>,
@@ -68,6 +73,7 @@ pub struct Details {
 /// Measures a run.
 #[derive(Debug, Default)]
 pub struct Meter {
+    has_seen: bool,
     /// When each open request was sent.
     open: BTreeMap<u64, u64>,
     all: Count,
@@ -108,6 +114,7 @@ impl Meter {
     }
 
     pub fn see(&mut self, now_us: u64, seen: &Seen) {
+        self.has_seen = true;
         match seen {
             Seen::Asked { number, member, operation, .. } if operation.shows_progress() => {
                 self.open.insert(*number, now_us);
@@ -158,6 +165,7 @@ impl Meter {
 
     pub fn figures(&self) -> Figures {
         Figures {
+            are_counted: self.has_seen,
             all: self.all.served(),
             members: self.members.iter().map(|(member, count)| (*member, count.served())).collect(),
             elections: self.campaigns.len() as u64,

@@ -4,13 +4,17 @@ use std::io::{self, Write};
 
 use serde_json::{Map, Value, json};
 
-use crate::figures::{Figures, Served};
+use crate::figures::{Figures, NOT_COUNTED, Served};
 
 /// The columns of [`csv`]. The member `all` is the whole cluster.
 pub const CSV_HEAD: &str = "member,asked,answered,longest_gap_ms,p50_ms,p99_ms,max_ms,elections,leases_lost";
+/// So many of the figures, from the first on, differ between members.
+const MEMBER_VALUES: usize = 6;
 
 pub fn print(out: &mut dyn Write, figures: &Figures) -> io::Result<()> {
-    let Figures { all, members, elections, leaders, leases_lost } = figures;
+    let Figures { are_counted: true, all, members, elections, leaders, leases_lost } = figures else {
+        return writeln!(out, "figures     {NOT_COUNTED}");
+    };
     let (gap_s, from_s) = (all.longest_gap_us() as f64 / 1e6, all.gap_us.0 as f64 / 1e6);
     match all.asked {
         0 => writeln!(out, "gap         not measured: add a line like `load put every 50ms`")?,
@@ -30,16 +34,13 @@ pub fn print(out: &mut dyn Write, figures: &Figures) -> io::Result<()> {
     Ok(())
 }
 
-/// Adds the figures to an object.
+/// Adds the figures to an object. They are `null` if they were not counted.
 pub fn add_json(mut object: Value, figures: &Figures) -> Value {
-    let fields = |served: &Served| {
-        let fields = CSV_HEAD.split(',').skip(1).map(str::to_owned).zip(values(served));
-        fields.collect::<Map<String, Value>>()
-    };
-    fields(&figures.all).into_iter().for_each(|(name, value)| object[name] = value);
-    object["elections"] = json!(figures.elections);
-    object["leases_lost"] = json!(figures.leases_lost);
-    object["members"] = figures.members.iter().map(|(member, served)| (member.to_string(), fields(served))).collect();
+    let fields = |served| CSV_HEAD.split(',').skip(1).map(str::to_owned).zip(values(figures, served));
+    fields(&figures.all).for_each(|(name, value)| object[name] = value);
+    let of_member = |served| Map::from_iter(fields(served).take(MEMBER_VALUES));
+    object["members"] =
+        figures.members.iter().map(|(member, served)| (member.to_string(), of_member(served))).collect();
     object
 }
 
@@ -47,15 +48,21 @@ pub fn add_json(mut object: Value, figures: &Figures) -> Value {
 pub fn csv(out: &mut dyn Write, first: &str, figures: &Figures) -> io::Result<()> {
     let members = figures.members.iter().map(|(member, served)| (member.to_string(), served));
     for (member, served) in [("all".to_owned(), &figures.all)].into_iter().chain(members) {
-        let cells = values(served).map(|value| value.to_string()).join(",");
-        writeln!(out, "{first},{member},{cells},{},{}", figures.elections, figures.leases_lost)?;
+        let cells =
+            values(figures, served).map(|value| if value.is_null() { String::new() } else { value.to_string() });
+        writeln!(out, "{first},{member},{}", cells.join(","))?;
     }
     Ok(())
 }
 
-fn values(served: &Served) -> [Value; 6] {
+/// In the order of [`CSV_HEAD`].
+fn values(figures: &Figures, served: &Served) -> [Value; 8] {
     let [p50, p99, max] = [served.p50_us, served.p99_us, served.max_us].map(|us| json!(ms(us)));
-    [json!(served.asked), json!(served.answered), json!((served.longest_gap_us() + 500) / 1_000), p50, p99, max]
+    let gap_ms = (served.longest_gap_us() + 500) / 1_000;
+    let [asked, answered, gap, elections, lost] =
+        [served.asked, served.answered, gap_ms, figures.elections, figures.leases_lost].map(Value::from);
+    let values = [asked, answered, gap, p50, p99, max, elections, lost];
+    if figures.are_counted { values } else { Default::default() }
 }
 
 fn ms(us: u64) -> f64 {

@@ -117,7 +117,7 @@ pub(crate) struct Row {
     pub events: u64,
     pub messages: u64,
     /// The number of snapshots that members have sent.
-    pub snapshots: u64,
+    pub snapshots: Option<u64>,
     pub faults: BTreeMap<&'static str, u64>,
     pub refused: BTreeMap<&'static str, u64>,
     pub work: BTreeMap<String, u64>,
@@ -178,7 +178,7 @@ pub(crate) fn play_with<T: Send>(
             simulated_us: report.simulated_us,
             events: report.events,
             messages: report.messages,
-            snapshots: details.sent.get(&MessageType::MsgSnap).copied().unwrap_or(0),
+            snapshots: figures.are_counted.then(|| details.sent.get(&MessageType::MsgSnap).copied().unwrap_or(0)),
             faults: report.faults,
             refused: report.refused,
             work: report.work,
@@ -254,7 +254,7 @@ impl Row {
             self.events,
             self.messages
         )?;
-        writeln!(out, "snapshots   {} sent", self.snapshots)?;
+        self.snapshots.iter().try_for_each(|count| writeln!(out, "snapshots   {count} sent"))?;
         self.print_marks(out)?;
         writeln!(out, "trace       {} {} lines", self.trace_hash, self.trace_lines)?;
         figures::print(out, &self.figures)?;

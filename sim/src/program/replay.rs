@@ -102,7 +102,9 @@ fn run_seeds(console: &mut Console, args: &Args, scenario: &Scenario, seeds: See
     if args.format.is_text() {
         series.print(console.out)?;
         series.note.iter().try_for_each(|note| writeln!(console.out, "note        {note}"))?;
-        writeln!(console.out, "longest gap {}", args.scenario.repro(Some(series.worst.1)))?;
+        if series.has_figures() {
+            writeln!(console.out, "longest gap {}", args.scenario.repro(Some(series.worst.1)))?;
+        }
         for (signature, (seed, count)) in &series.failures {
             writeln!(console.out, "failure     {signature}, in {count} seeds: {}", args.scenario.repro(Some(*seed)))?;
         }

@@ -9,7 +9,7 @@ use super::pool::each_in_order;
 use super::progress_bar::Progress;
 use super::tally::Limits;
 use super::{CommandError, Console};
-use crate::figures::{Figures, percentile};
+use crate::figures::{Figures, NOT_COUNTED, percentile};
 use crate::scenario::Scenario;
 
 #[derive(Default)]
@@ -62,7 +62,21 @@ impl Series {
         self.failures.values().map(|(_, count)| count).sum()
     }
 
+    pub(super) fn has_figures(&self) -> bool {
+        self.runs.iter().all(|run| run.are_counted)
+    }
+
     pub(super) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
+        if self.has_figures() {
+            self.print_figures(out)?
+        } else {
+            writeln!(out, "figures     {NOT_COUNTED}")?
+        }
+        self.limits.print(out)?;
+        writeln!(out, "seeds       {}: {} did not pass", self.runs.len(), self.failed())
+    }
+
+    fn print_figures(&self, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "{:16}{:>10}{:>10}{:>10}{:>10}", "", "least", "median", "p99", "most")?;
         let mut row = |name: &str, unit: f64, digits: usize, figure: &dyn Fn(&Figures) -> u64| {
             let values = self.sorted(figure);
@@ -77,8 +91,7 @@ impl Series {
         for member in members.filter(|member| self.runs.iter().all(|run| run.members.contains_key(member))) {
             row(&format!("  at member {member}"), 10.0, 1, &|run| run.members[member].answered_permille())?;
         }
-        self.limits.print(out)?;
-        writeln!(out, "seeds       {}: {} did not pass", self.runs.len(), self.failed())
+        Ok(())
     }
 
     fn add(&mut self, seed: u64, row: Row) {

@@ -10,7 +10,8 @@ use super::scenario_file::ScenarioArgs;
 use super::series::Series;
 use super::{Console, Outcome};
 use crate::explain::paper::{self, Column};
-use crate::figures::percentile;
+use crate::figures::{NOT_COUNTED, percentile};
+use crate::scenario::has_operator;
 
 const PLOT_COLUMNS: u64 = 56;
 
@@ -38,6 +39,9 @@ pub(crate) fn run(console: &mut Console, args: Args) -> Outcome {
     let (name, values) = &args.knob;
     args.svg.iter().try_for_each(|path| can_write(path, "plot"))?;
     let scenario = super::scenario_file::read_to_simulate(&args.file)?;
+    if has_operator(&scenario.knobs, &scenario.events) {
+        return Err(format!("figures are {NOT_COUNTED}: use `replay --seeds` with `--knob` for its verdicts").into());
+    }
     let varied = values.iter().map(|value| scenario.clone().with_knobs(&[(name.clone(), *value)]));
     let varied = varied.collect::<Result<Vec<_>, _>>()?;
     args.format.head(console.out, Some(name))?;

@@ -2,6 +2,7 @@
 
 use super::canvas::{BLUE, CHARACTER, Canvas, DIM, GREEN, GRID, INK, ORANGE, RED, WHITE, WIDTH, mark_step};
 use super::{leaderships, seconds};
+use crate::figures::NOT_COUNTED;
 use crate::history::Outcome;
 use crate::report::Run;
 use crate::timeline::{Bar, Span, Timeline};
@@ -19,6 +20,10 @@ pub fn answers(run: &Run) -> String {
 }
 
 pub(super) fn draw(canvas: &mut Canvas, run: &Run, top: f64) -> f64 {
+    if !run.figures.are_counted {
+        canvas.title(top + 20.0, &format!("Answered requests: {NOT_COUNTED}"));
+        return top + 32.0;
+    }
     let all = &run.figures.all;
     let gap = seconds(all.longest_gap_us());
     canvas.title(

@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use super::canvas::{BLUE, Canvas, DIM, GRID, INK, ORANGE, RED, WHITE};
 use super::{members, runs, seconds};
 use crate::explain::{gap_us, mark};
+use crate::figures::NOT_COUNTED;
 use crate::report::{Run, Verdict};
 use crate::timeline::{Arrow, Span, Timeline};
 
@@ -38,6 +39,7 @@ pub fn cause(run: &Run) -> String {
     let nothing = Timeline::default();
     let rows = rows(run, run.report.timeline.as_ref().unwrap_or(&nothing));
     let gap = format!("The longest gap, {}", seconds(run.figures.all.longest_gap_us()));
+    let gap = if run.figures.are_counted { gap } else { format!("The longest gap: {NOT_COUNTED}") };
     let title = run.report.verdict.signature().unwrap_or(gap);
     let (members, mut canvas) = (members(run), Canvas::default());
     canvas.title(20.0, &title);

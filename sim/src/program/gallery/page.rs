@@ -1,14 +1,6 @@
 //! The page of a folder of scenarios: each with its picture, and a table with a row for each program that played it.
 //!
-//! The first line of a scenario's head comment is its title, and the others are Markdown. Four of them also have a
-//! meaning here:
-//!
-//! ```text
-//! Mutant: `lease-reads`                      must fail in the simulator
-//! Simulator only: `knob backlog_bytes 1024`  a further line, which real members cannot play
-//! Old etcd: 3.4.23                           must fail on the `--old-server` of `lockstep-sim real`
-//! Real only: `--snapshot-count=100`          a flag for real members
-//! ```
+//! The first line of a scenario's head comment is its title, and the others are Markdown.
 //!
 //! The page keeps what stands before its marker line, and all rows that are not played again.
 
@@ -100,7 +92,9 @@ impl Section {
 
 /// A row of a table. A run that has ended early has no figures that could be compared with the others.
 pub fn row(program: &str, figures: Option<&Figures>, verdict: &str) -> String {
-    let Some(figures) = figures else { return format!("| {program} | | | | | | {verdict} |\n") };
+    let Some(figures) = figures.filter(|figures| figures.are_counted) else {
+        return format!("| {program} | | | | | | {verdict} |\n");
+    };
     let shares: Vec<String> =
         figures.members.values().map(|served| (served.answered_permille() / 10).to_string()).collect();
     let [gap_s, slowest_s] = [figures.all.longest_gap_us(), figures.all.slowest_us].map(|us| us as f64 / 1e6);
