@@ -32,6 +32,8 @@ pub enum Circumstance {
     MajorityIsLost,
     /// The operator has added a learner, and `--max-learners` leaves no place for a member that rejoins.
     LearnersAreFull,
+    /// The quorum needs a new voter, and a member that might know of an earlier start of it has no log.
+    NewVoterIsUnproven,
     /// A member has not announced its release, so it may be an etcd, whose lock calls win with a key that they find.
     UnknownRelease,
     /// The leader works, or cannot know that it should yield, and is faulty or out of this member's reach.
@@ -46,6 +48,7 @@ struct Limit {
 }
 
 pub(crate) const LOST: &str = "an acknowledged write is lost";
+pub(crate) const NEEDS_OPERATOR: &str = "no majority serves until an operator starts a voter without --auto-rejoin";
 /// What follows when a member takes part with less than it once had.
 const FORGETTING: &[&str] = &[
     LOST,
@@ -86,6 +89,7 @@ const TABLE: &[Limit] = &[
         Circumstance::LearnersAreFull,
         &[&["a voter is removed and not added", "a member does not rejoin"]],
     ),
+    limit("a new voter waits for a member without a log", Circumstance::NewVoterIsUnproven, &[&[NEEDS_OPERATOR]]),
     limit("a member may be an etcd", Circumstance::UnknownRelease, &[&["key is left in the queue"]]),
     limit("a limit of Raft", Circumstance::LeaderCannotYield, &[SILENT]),
 ];

@@ -23,6 +23,7 @@ use crate::check::Seen;
 use crate::facts::{Fact, RepairFact};
 use crate::fault::budget::Standing;
 use crate::fault::change::{self, Change};
+use crate::limits::{Circumstance, NEEDS_OPERATOR};
 use crate::machine::{Machine, Place};
 
 /// The delay before the machine of an added member starts, counted from the first report of the addition.
@@ -289,7 +290,7 @@ impl Simulation {
     }
 
     /// New voters and members without a log may wait for a quorum that needs one of them. The operator then starts the
-    /// new ones without `--auto-rejoin`, as `docs/reference/known-problems.md` says.
+    /// new ones without `--auto-rejoin`, as `docs/reference/known-problems.md` says, and the verdict is `limit`.
     pub(super) fn start_awaited_voters(&mut self) {
         let site = &mut self.site;
         let waiting = |id: &u64| site.machines[id].patient.is_some();
@@ -304,6 +305,7 @@ impl Simulation {
             return;
         }
         for id in new {
+            site.limits.excuses(NEEDS_OPERATOR, &[Circumstance::NewVoterIsUnproven], &[]);
             site.say(&format!("{id:x} is started without --auto-rejoin"));
             let machine = site.machine(id);
             (machine.patient, machine.flags.needs_no_sponsor) = (None, true);
