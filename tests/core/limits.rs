@@ -19,6 +19,7 @@ fn a_loss_has_the_name_of_its_limit_and_its_twin_is_ok() {
     let rollback = "5s operator image 2; 6s operator stop 3; 10s operator stop 1";
     let returns = "11s operator start 3; 15s operator start 1";
     let stray = "load put every 100ms; 3s isolate 1 for 10s";
+    let damage = "8.05s rot-wal 3 member/wal/0000000000000001.seg 150 bit 3 for 100ms; 8.05s crash 3 for 1s";
     for (lines, twin, expected) in [
         (
             &*format!("{rollback}; 10s operator roll-back 2; {returns}"),
@@ -43,8 +44,33 @@ fn a_loss_has_the_name_of_its_limit_and_its_twin_is_ok() {
         ("4s operator wipe 1,2,3", "4s operator wipe 1", ("an empty cluster starts", true)),
         ("4s operator stop 1,2", "4s operator stop 1", ("a majority is lost", false)),
         (&*format!("{stray}; 3s wipe 2 for 1s; 3s wipe 3 for 1s"), stray, ("an empty member is taken for new", false)),
+        (
+            &*format!("knob spares 3; knob auto_rejoin 1; 8s add 4 by 1; {damage}"),
+            &*format!("knob spares 3; knob auto_rejoin 1; 6s add 4 by 1; {damage}"),
+            ("a new voter waits for a member without a log", false),
+        ),
     ] {
         assert_eq!(limits(lines), [expected], "{lines}");
         assert_eq!(limits(twin), [], "{twin}");
+    }
+}
+
+/// Member 3 is cut off, so the wiped member is in each quorum. Its peer cannot know of its first start.
+#[test]
+fn a_wiped_member_that_is_taken_for_new_is_no_failure() {
+    let taken = [("an empty member is taken for new", false)];
+    for (wipe, expected) in [
+        ("0s wipe 1 for 10ms", &[][..]),
+        ("500ms wipe 2 for 10ms", &[]),
+        ("knob auto_rejoin 1; 0s wipe 1 for 10ms", &[]),
+        // It has voted by now.
+        ("910ms wipe 1 for 10ms", &taken),
+        ("910ms wipe 2 for 10ms", &taken),
+        // It has acknowledged an entry, and stops when the leader says so.
+        ("912ms wipe 2 for 10ms", &taken),
+        // It has proposed its attributes, and does so again.
+        ("914ms wipe 1 for 10ms", &taken),
+    ] {
+        assert_eq!(limits(&format!("{wipe}; 0s isolate 3 for 3s")), expected, "{wipe}");
     }
 }

@@ -38,6 +38,8 @@ struct Member {
     stepped: Hard,
     /// The voters in the member's raft configuration after the last step.
     voters: Vec<u64>,
+    /// It takes part after a wipe, which [`super::admission`] judges. Its votes are not shown.
+    is_hidden: bool,
 }
 
 /// The hard state of a member.
@@ -141,7 +143,8 @@ impl ElectionSafety {
             Some(candidate) => *candidate == status.id,
             None => self.granted.contains(&(status.term, member, status.id)),
         };
-        let voted: Vec<u64> = self.of.iter().map(|(id, _)| id).filter(|id| has_voted(*id)).collect();
+        let voted: Vec<u64> =
+            self.of.iter().filter(|(id, it)| it.is_hidden || has_voted(*id)).map(|(id, _)| id).collect();
         // If the leader is the only voter, no durable vote is required: its own vote becomes durable only together
         // with the first entry of its term.
         let is_only = |voters: &[u64]| *voters == [status.id];
@@ -175,6 +178,10 @@ impl Checker for ElectionSafety {
                 let this = self.of.of(*member);
                 let adopted = Hard { term: *peer_term, vote: 0, ..this.durable };
                 this.written.extend((adopted.term > this.durable.term).then_some((u64::MAX, adopted)));
+                Ok(())
+            }
+            Seen::Within { member, fact: Fact::WipedHears { .. } } => {
+                self.of.of(*member).is_hidden = true;
                 Ok(())
             }
             Seen::Sent { message, .. } if message.r#type() == MessageType::MsgVoteResp && !message.reject() => {

@@ -24,6 +24,7 @@ use lockstep_proto::raftpb::Entry;
 use super::expected_log::Mirror;
 use super::log_matching::digest;
 use super::{Checker, Objection, PerMember, Seen, is_majority, object};
+use crate::facts::Fact;
 
 #[derive(Debug, Default)]
 pub(crate) struct StateMachineSafety {
@@ -49,6 +50,8 @@ struct Member {
     handed_out: u64,
     /// The voters of the member's raft configuration: before its last step, and after that step.
     voters: [Vec<u64>; 2],
+    /// It takes part after a wipe, which [`super::admission`] judges. Its log is not shown.
+    is_hidden: bool,
 }
 
 impl StateMachineSafety {
@@ -105,9 +108,8 @@ impl StateMachineSafety {
 
     /// Checks that a majority has this entry durably, because `member` considers the entry committed.
     fn settle(&mut self, member: u64, index: u64, term: u64) -> Result<(), Objection> {
-        let durable =
-            |of: &&(u64, &Member)| of.1.mirror.durable().last() > 0 && of.1.mirror.durable().holds(index, term);
-        let having: Vec<u64> = self.of.iter().filter(|of| durable(&of)).map(|(id, _)| id).collect();
+        let durable = |of: &Member| of.mirror.durable().last() > 0 && of.mirror.durable().holds(index, term);
+        let having: Vec<u64> = self.of.iter().filter(|(_, of)| of.is_hidden || durable(of)).map(|(id, _)| id).collect();
         let voters = &self.of.of(member).voters;
         // There are no voters yet: this is an initial member that has not applied the bootstrap entries.
         if voters[1].is_empty() {
@@ -178,6 +180,10 @@ impl Checker for StateMachineSafety {
             }
             Seen::Committed { member, entries } => self.committed(*member, entries),
             Seen::Published { member, view } => self.applied(*member, view.applied_index()),
+            Seen::Within { member, fact: Fact::WipedHears { .. } } => {
+                self.of.of(*member).is_hidden = true;
+                Ok(())
+            }
             _ => Ok(()),
         }
     }

@@ -8,7 +8,8 @@
 //!
 //! The member must refuse to take part. It serves no clients, and the checkers treat it as lost. When it has stopped,
 //! the operator removes it from the cluster, and adds a spare machine if there is one. With the knob
-//! `auto_rejoin`, the member has itself replaced instead.
+//! `auto_rejoin`, the member has itself replaced instead. A member that has neither voted nor heard a leader has
+//! nothing to forget: it is still new, and may take part.
 //!
 //! The fault budget counts the member as lost. It also refuses the fault until the stores of the member's peers record
 //! that it has started: before that, no member can tell it from a new one.

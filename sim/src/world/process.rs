@@ -119,7 +119,7 @@ impl Simulation {
     }
 
     /// Only the end of a process that has booted is an event for checkers and peers.
-    fn end_process(&mut self, id: u64, why: &str) {
+    pub(super) fn end_process(&mut self, id: u64, why: &str) {
         let machine = self.site.machine(id);
         machine.member.kill();
         (machine.patient, machine.callers) = (None, None);

@@ -151,6 +151,7 @@ impl Site {
         if self.is_operated() || self.wiped.hides(seen) {
             return Ok(());
         }
+        self.wiped.see(seen);
         self.director.see(self.now_us, seen);
         let _inside = profiler::inside(Part::Checkers);
         for checker in &mut self.checkers {

@@ -1,10 +1,12 @@
 //! Members that have lost their data directory (the fault `wipe`), and the operator who replaces them.
 //!
-//! For the checkers, such a member is lost: of its later processes, they see only whether one takes part.
+//! For the checkers, such a member is lost: of its later processes, they see only whether one takes part. A member that
+//! had nothing to forget is judged like any other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_core::member::membership::Membership;
+use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::repair::Part;
 
 use super::Simulation;
@@ -23,6 +25,8 @@ const REPLACE_US: u64 = 1_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Wiped {
     members: BTreeSet<u64>,
+    /// The members that have voted, or have left the term of the bootstrap.
+    experienced: BTreeSet<u64>,
     /// For each member, the lowest applied index at which a member has reported its client URLs.
     published: BTreeMap<u64, u64>,
 }
@@ -42,6 +46,14 @@ impl Wiped {
         for member in membership.members().filter(|member| !member.client_urls.is_empty()) {
             let first = self.published.entry(member.id).or_insert(index);
             *first = index.min(*first);
+        }
+    }
+
+    pub(super) fn see(&mut self, seen: &Seen) {
+        if let Seen::Stepped { status, .. } = seen
+            && (status.term > 1 || status.vote != 0)
+        {
+            self.experienced.insert(status.id);
         }
     }
 
@@ -83,8 +95,17 @@ impl Simulation {
     /// Replaces a member's disk by an empty one, and starts the member after `down_us`.
     pub(super) fn wipe(&mut self, id: u64, down_us: u64) {
         self.site.say(&format!("{id:x} loses its data directory"));
-        self.forget_member(id, "wiped");
-        self.site.machine(id).member.replace_disk(MemDisk::new());
+        if self.site.wiped.experienced.contains(&id) || self.site.knobs.restored_puts > 0 {
+            self.forget_member(id, "wiped");
+            self.site.machine(id).harm.log = true;
+        } else {
+            self.end_process(id, "wiped");
+        }
+        // The epoch is lost with the disk, so only a new nonce keeps the member from repeating request IDs.
+        let nonce = Nonce(self.site.sequence);
+        let member = &mut self.site.machine(id).member;
+        member.setup_mut().nonce = nonce;
+        member.replace_disk(MemDisk::new());
         self.site.start_after(id, down_us);
     }
 
