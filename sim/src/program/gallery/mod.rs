@@ -3,13 +3,7 @@
 //! `lockstep-sim real --gallery` adds the rows of real servers. That program has no deliberate bugs, so it leaves the
 //! rows of mutants as they are.
 //!
-//! The comment at the top of a scenario is its title and text. These lines in the comment also have an effect:
-//!
-//! * ``Mutant: `lease-reads` ``: a row of the simulator with this bug. The exit code is 1 unless it fails.
-//! * `Old etcd: 3.4.23`: a row of `--old-server`, which must fail, too.
-//! * ``Simulator only: `knob backlog_bytes 1024` ``: an additional line for all simulated rows, for something that real
-//!   members do not support.
-//! * ``Real only: `--snapshot-count=100` ``: a flag for real members.
+//! `docs/laboratory.md` lists the lines of a scenario's comment that have an effect.
 
 mod page;
 
