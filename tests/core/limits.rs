@@ -74,3 +74,9 @@ fn a_wiped_member_that_is_taken_for_new_is_no_failure() {
         assert_eq!(limits(&format!("{wipe}; 0s isolate 3 for 3s")), expected, "{wipe}");
     }
 }
+
+/// The simulator once took these members for new voters that wait for each other, and changed their flags.
+#[test]
+fn initial_members_that_meet_late_need_no_operator() {
+    assert_eq!(limits("knob auto_rejoin 1; 0s isolate 3 for 30s"), []);
+}

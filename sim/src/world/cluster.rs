@@ -299,8 +299,9 @@ impl Simulation {
         let (new, old): (Vec<u64>, Vec<u64>) = site.voters().into_iter().partition(is_new);
         let sound = Vec::from_iter(old.into_iter().filter(|id| !lacks_log(id)));
         let has_wiped = site.machines.values().any(|machine| machine.place == Place::Wiped);
-        // One new voter alone must start by itself.
-        let is_one_of_two = has_wiped || site.members().iter().filter(|id| is_new(id) || lacks_log(id)).count() > 1;
+        // One added voter alone must start by itself, and so must any number of initial members.
+        let added = site.members().iter().filter(|id| is_new(id) && **id > site.knobs.members).count();
+        let is_one_of_two = has_wiped || added > 1 || site.members().iter().any(lacks_log);
         if site.is_operated() || !is_one_of_two || site.has_quorum_of(&sound) {
             return;
         }
