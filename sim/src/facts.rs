@@ -11,8 +11,7 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::quota;
 use lockstep_core::member::jobs::routine::{Facts, Note};
 use lockstep_core::member::membership::{Membership, reconfigure};
-use lockstep_core::member::raft::Status;
-use lockstep_core::member::{apply, lease, queue, watch};
+use lockstep_core::member::{apply, queue, watch};
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{AlarmMember, WatchRequest};
 use lockstep_proto::raftpb::MessageType;
@@ -21,6 +20,7 @@ use crate::ops::LockOp;
 
 /// No fault excuses an error with these words.
 pub(crate) use lockstep_core::mvcc::BUG;
+pub use lockstep_server::environment::{GateFact, KeeperFact};
 
 /// Something that happens within one member. An [`Instant`] is a reading of that member's clock.
 pub enum Fact<'a> {
@@ -41,6 +41,17 @@ pub enum Fact<'a> {
     },
     Keeper(Instant, KeeperFact),
     Watch(WatchStep),
+    /// The client of this watcher is slow to read, so it learns late that its stream has ended.
+    SlowReader(u64),
+    /// This operation exceeds the rate of its tenant, or it exceeds the quota and waits for a compaction.
+    Throttled(u64),
+    /// The keep-alive with this number gets an error.
+    RenewalFails {
+        number: u64,
+        why: &'a str,
+    },
+    /// The member has noticed that the client of this operation has left.
+    ClientLeft(u64),
     /// The operation `number` begins a call of `Lock` or `Campaign`.
     CallBegins {
         number: u64,
@@ -74,8 +85,8 @@ pub enum Fact<'a> {
     HealerRuns {
         usage: quota::Usage,
         leads: bool,
-        alarms: &'a [AlarmMember],
-        effects: &'a [quota::Effect],
+        alarms: Arc<[AlarmMember]>,
+        effects: Vec<quota::Effect>,
     },
     Change(&'a ChangeCheck<'a>),
     /// The guard of a member without data opens, and delivers messages of these types.
@@ -153,31 +164,6 @@ pub enum RepairFact<'a> {
     GivenUp,
 }
 
-pub enum KeeperFact {
-    Started(lease::Settings),
-    Changed(Vec<lease::Change>),
-    Observed(Status),
-    /// A read-index round has confirmed that the member leads this term.
-    Proved(u64),
-    /// A keep-alive gets this TTL; `None` if it has to wait.
-    Renewed {
-        id: i64,
-        ttl_s: Option<i64>,
-    },
-    /// The remaining and the granted TTL; `None` if there is no such lease.
-    Told {
-        id: i64,
-        ttls_s: Option<(i64, i64)>,
-    },
-    /// `is_confirmed`: a round that the keeper had asked for has just ended.
-    Worked {
-        effects: Vec<lease::Effect>,
-        is_confirmed: bool,
-    },
-    /// The keeper says that it has nothing to do.
-    Idle,
-}
-
 /// One step of the watch machine.
 pub struct WatchStep {
     pub lane: usize,
@@ -187,7 +173,7 @@ pub struct WatchStep {
     pub totals: watch::Totals,
     /// The compact revision of the member's newest view.
     pub compacted: i64,
-    /// The machine has all published views, and has not asked for another step.
+    /// No task of its thread is due, and no watcher rests. Only a tick says so.
     pub is_idle: bool,
     /// Compactions wait for some of its watchers.
     pub keeps_history: bool,
@@ -212,6 +198,7 @@ pub enum WatchInput {
         stream: watch::StreamId,
         charge: usize,
     },
+    /// A look of the simulator, ten times a second.
     Tick,
     #[default]
     Other,
@@ -265,10 +252,12 @@ pub struct ChangeCheck<'a> {
 
 impl<'a> Fact<'a> {
     /// What a periodic job has decided about space or history. `result` is the answer to its last request.
-    pub fn of_job(note: &'a Note, facts: &'a Facts, result: Result<(), EtcdError>) -> Option<Fact<'a>> {
+    pub fn of_job(note: &Note, facts: &Facts, result: Result<(), EtcdError>) -> Option<Fact<'a>> {
         let Facts { now, leads, usage, .. } = *facts;
         match note {
-            Note::QuotaChecked(_, effects) => Some(Fact::HealerRuns { usage, leads, alarms: &facts.alarms, effects }),
+            Note::QuotaChecked(_, effects) => {
+                Some(Fact::HealerRuns { usage, leads, alarms: facts.alarms.clone(), effects: effects.clone() })
+            }
             Note::HistoryChecked(chosen) => Some(Fact::CompactorRuns { now, usage, leads, chosen: *chosen }),
             Note::Compacted(..) => Some(Fact::CompactorHears { now, result }),
             _ => None,

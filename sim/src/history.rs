@@ -19,12 +19,6 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use bytes::Bytes;
-use lockstep_core::member::fair::Flow;
-use lockstep_core::member::tenants::history::Space;
-use lockstep_core::ports::clock::Instant;
-use lockstep_proto::etcdserverpb::InternalRaftRequest;
-
 use crate::ops::{ApiOp, LeaseOp, LockOp, OpAnswer, UserOp, V2Op, WatchOp};
 use crate::words::{Words, clip};
 
@@ -300,53 +294,4 @@ fn short(word: &str) -> Result<String, String> {
         return Err(format!("a key or value has at most {LONGEST_WORD} bytes, this one has {}", word.len()));
     }
     Ok(word.to_owned())
-}
-
-/// What happens to the writes of clients at the gates of a member, before they are proposed.
-#[derive(Clone, Debug)]
-pub enum Turn {
-    /// A write has passed the quotas. `of_tenant` is its key if it is a put below the prefix of a tenant.
-    Arrives {
-        id: u64,
-        flow: Flow,
-        cost: u64,
-        of_tenant: Option<Bytes>,
-    },
-    Passes {
-        id: u64,
-    },
-    /// It was applied, or its time is over.
-    Leaves {
-        id: u64,
-        is_applied: bool,
-    },
-    /// The member has looked at its gates, at this time of its clock.
-    Tick(Instant),
-    Weighed(Box<Weighed>),
-}
-
-/// A member has decided whether a write fits into the quotas of its tenants.
-#[derive(Clone, Debug)]
-pub struct Weighed {
-    pub(crate) id: u64,
-    pub(crate) request: InternalRaftRequest,
-    /// What the member has applied.
-    pub(crate) index: u64,
-    pub(crate) fits: bool,
-    /// Whether all large deletions are certainly carried out.
-    pub(crate) is_swept: bool,
-    pub(crate) space: Space,
-    /// The meter of each tenant, in the order of their names.
-    pub(crate) history_bytes: Vec<u64>,
-    pub(crate) charge: Charge,
-}
-
-/// How a write counts at the gates, and for the memory budget.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Charge {
-    pub weight: u64,
-    /// Without the length of the request.
-    pub cost: u64,
-    pub answer: lockstep_core::mvcc::Size,
-    pub rewritten_bytes: u64,
 }

@@ -385,6 +385,12 @@ impl Knobs {
         10u64.checked_pow(member as u32 - 1).map_or(0, |unit| self.priorities / unit % 10)
     }
 
+    /// The time after which a member gives a request up. Go clients give up first, unless the sizes are small.
+    pub(crate) fn server_timeout_ms(&self) -> u64 {
+        let is_short = self.go_clients.is_empty() || self.sizes_seed >> 4 & 1 == 1;
+        if is_short { self.request_timeout_ms } else { self.request_timeout_ms.max(5_000 + 2 * self.election_ms) }
+    }
+
     /// Switches on what a server has on by default. Sizes and intervals stay, which are scaled down for short runs.
     pub(crate) fn with_server_defaults(self) -> Knobs {
         Knobs { early_election: 1, propose_again: 1, relay: 1, auto_repair: 1, publish: 1, strict_reconfig: 1, ..self }

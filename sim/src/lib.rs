@@ -13,7 +13,7 @@
 //! check     the checkers of a run, one file per invariant     check/ health.rs
 //! limits    the objections that the fault model excuses       limits.rs
 //! disk      an in-memory disk with realistic crashes          disk/
-//! member    one member, driven stage by stage                 member/ watch_driver.rs lease_driver.rs
+//! member    one member: its stages, and the server's tasks    member/
 //! quiet     a cluster for tests of a single failure           quiet_cluster.rs
 //! scripted  a cluster that only a script drives               scripted_cluster.rs   (tests/core/scripts)
 //! scenario  runs as text files, and their minimization        scenario/ words.rs shrink/
@@ -60,11 +60,12 @@ pub mod export;
 pub mod facts;
 pub mod fault;
 pub mod figures;
+mod grpc;
 #[doc(hidden)]
 pub mod health;
 pub mod history;
 pub mod knobs;
-pub(crate) mod lease_driver;
+
 pub mod limits;
 #[doc(hidden)]
 pub mod links;
@@ -100,7 +101,7 @@ pub mod shrink;
 pub mod timeline;
 #[doc(hidden)]
 pub mod trace;
-pub(crate) mod watch_driver;
+
 pub mod words;
 pub mod workload;
 pub mod world;

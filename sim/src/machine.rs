@@ -184,7 +184,7 @@ impl Machine {
         };
         Machine {
             member: SimMember::new(id, setup)
-                .with_limits(knobs)
+                .with_server(knobs)
                 .with_failover(knobs)
                 .with_repairs(knobs.auto_repair > 0)
                 .with_slow_transfers(knobs.transfer_most_ms > 0),
@@ -241,7 +241,7 @@ impl Machine {
 
     /// The process has met a disk error. Work that it has begun may fail because of this error for a limited time.
     pub(crate) fn excuse(&mut self) {
-        self.excused_beats = (AFTERMATH_MS + 2 * self.member.commit_wait_ms()) * 1_000 / BEAT_US;
+        self.excused_beats = (AFTERMATH_MS + 2 * self.member.commit_wait_ms) * 1_000 / BEAT_US;
     }
 
     /// Whether a disk fault allows this member to fail.

@@ -6,8 +6,8 @@
 use lockstep_core::member::apply::Response;
 use lockstep_core::member::error::{Code, EtcdError};
 use lockstep_core::member::ops::op;
-use lockstep_core::mvcc::View;
-use lockstep_core::mvcc::read::{Error, RangeOptions, Read};
+use lockstep_core::mvcc::read::Read;
+use lockstep_proto::etcdserverpb::RangeResponse;
 use lockstep_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest,
     TxnResponse, request_op, response_op,
@@ -49,22 +49,25 @@ impl Operation {
         }
     }
 
-    /// Executes this read on a view. Fails with [`Error::Overtaken`] if a compaction has removed data that the view
-    /// needs; the client must then read from a newer view.
-    pub fn read(&self, view: &View) -> Result<Outcome, Error> {
+    /// The request of a plain read.
+    pub(crate) fn range(&self) -> Option<RangeRequest> {
         let (key, end) = match self {
             Operation::Get { key, .. } => (key, ""),
             Operation::Range { key, end, .. } => (key, end.as_str()),
-            _ => panic!("{self} is no read"),
+            _ => return None,
         };
-        let result = view.range(key.as_bytes(), end.as_bytes(), RangeOptions::default())?;
-        let mut found: Vec<_> = result.kvs.iter().map(|kv| (text(&kv.key), Some(text(&kv.value)))).collect();
-        let mut versions: Vec<i64> = result.kvs.iter().map(|kv| kv.version).collect();
+        let serializable = self.is_serializable();
+        Some(RangeRequest { key: bytes(key), range_end: bytes(end), serializable, ..Default::default() })
+    }
+
+    fn read(&self, range: &RangeResponse) -> Outcome {
+        let mut found: Vec<_> = range.kvs.iter().map(|kv| (text(&kv.key), Some(text(&kv.value)))).collect();
+        let mut versions: Vec<i64> = range.kvs.iter().map(|kv| kv.version).collect();
         if let (Operation::Get { key, .. }, true) = (self, found.is_empty()) {
             found.push((key.clone(), None));
             versions.push(0);
         }
-        Ok(Outcome::Read { revision: result.rev, found, versions })
+        Outcome::Read { revision: revision(&range.header), found, versions }
     }
 
     /// Translates the response to [`Operation::request`] into the outcome, as far as the client knows it.
@@ -86,6 +89,7 @@ impl Operation {
             _ => {}
         }
         let (header, succeeded, found) = match (self, response) {
+            (Operation::Get { .. } | Operation::Range { .. }, Response::Range(range)) => return self.read(range),
             (Operation::Put { .. }, Response::Put(put)) => (&put.header, true, Vec::new()),
             (Operation::Delete { key }, Response::DeleteRange(delete)) => {
                 (&delete.header, true, vec![(key.clone(), value_of(&delete.prev_kvs))])

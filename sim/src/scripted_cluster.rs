@@ -494,10 +494,9 @@ quiet COMMAND                  without output";
                     let (name, key) = self.name(id, read);
                     format!("{id:x} Read {name} Applied:{} {}", view.applied_index(), look_up(&view, key))
                 }
-                Event::Published(_) | Event::Synced(_) | Event::Watch(_) | Event::Turn(_) | Event::LateReply { .. } => {
+                Event::Published(_) | Event::Synced(_) | Event::Server(_) => {
                     continue;
                 }
-                Event::UsersChanged | Event::LeaseChanged | Event::V2(_) => continue,
                 // Not printed: scripts raise no alarms, and the command `members` prints the membership.
                 Event::Alarms { .. } | Event::Members { .. } => continue,
                 Event::Applied { index } => format!("{id:x} Applied:{index}"),

@@ -4,6 +4,7 @@
 //! A folder uses only folders below it in this list, which `tests/tidy.rs` enforces:
 //!
 //! ```text
+//! simulated    the services of a member without its threads and sockets, for the simulator
 //! start        one process from its arguments to its exit; puts all other parts together
 //! discovery    finds the members of a new cluster
 //! config       flags, variables and files; makes the settings of the parts below
@@ -20,6 +21,7 @@
 //! telemetry    the log, metrics, traces and profiles
 //! pool         the threads that serve clients, and those for blocking work
 //! wire         small parts of HTTP and gRPC
+//! environment  tasks, clocks and random bytes: the real ones, or the simulator's
 //! ```
 
 pub mod api;
@@ -28,11 +30,13 @@ mod cluster;
 pub mod config;
 pub mod connection;
 pub mod discovery;
+pub mod environment;
 pub mod http;
 pub mod jobs;
 pub mod node;
 pub mod peer;
 pub mod pool;
+pub mod simulated;
 pub mod start;
 mod status;
 pub mod telemetry;

@@ -12,7 +12,7 @@ use lockstep_core::ports::clock::Instant;
 use lockstep_core::sometimes;
 
 use super::{Checker, Objection, PerMember, Seen, object};
-use crate::history::Turn;
+use crate::facts::GateFact;
 use crate::knobs::Knobs;
 
 /// The keys of the neighbour that floods. No other client reads them.
@@ -55,19 +55,18 @@ impl Fairness {
         Fairness { gate_bytes: knobs.gate_bytes, of: PerMember::default() }
     }
 
-    fn turn(&mut self, member: u64, turn: &Turn) -> Result<(), Objection> {
+    fn turn(&mut self, member: u64, turn: &GateFact) -> Result<(), Objection> {
         let gates = self.of.of(member);
         let callers = BTreeMap::from_iter(gates.waiting.iter().map(|write| (write.flow.1, None)));
         gates.heads().filter(|write| write.passed.is_empty()).for_each(|write| write.passed = callers.clone());
         match turn {
-            Turn::Arrives { id, flow, cost, .. } => {
+            GateFact::Arrives { id, flow, cost } => {
                 let (flow, share) = ((*cost > SMALL_BYTES, flow.id), cost / flow.weight);
                 gates.waiting.push(Waiting { id: *id, flow, share, passed: BTreeMap::new() });
                 gates.costs.insert(*id, *cost);
             }
-            Turn::Weighed(_) => {}
-            Turn::Passes { id } => return gates.pass(member, *id),
-            Turn::Leaves { id, is_applied } => {
+            GateFact::Passes { id } => return gates.pass(member, *id),
+            GateFact::Leaves { id, is_applied } => {
                 gates.waiting.retain(|write| write.id != *id);
                 if let Some(cost) = gates.costs.remove(id).filter(|cost| *is_applied && *cost <= SMALL_BYTES) {
                     gates.growth_bytes += if gates.waiting.is_empty() { 0 } else { cost.min(self.gate_bytes) / 2 };
@@ -75,7 +74,7 @@ impl Fairness {
                 }
                 gates.still_since.take_if(|_| *is_applied || gates.waiting.is_empty());
             }
-            Turn::Tick(now) => {
+            GateFact::Tick(now) => {
                 gates.may_be_open |= now.saturating_since(gates.idle) >= STILL_MS / 2;
                 gates.idle = if gates.costs.is_empty() { *now } else { gates.idle };
                 if (1..std::mem::take(&mut gates.width_bytes)).contains(&self.gate_bytes) && !gates.may_be_open {

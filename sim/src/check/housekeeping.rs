@@ -5,7 +5,7 @@
 //! * **`--quota-auto-heal`** compacts half of the history from 80 % of the quota on, again when a quarter of the rest
 //!   is gone, and all only under the alarm. It then disarms below 90 %, and leaves no alarm alone that it could heal.
 //! * **A healthy member commits its store** within `--backend-batch-interval` of a change, by default within 100 ms.
-//! * **A defragmentation fails** only on a faulty disk, and never because of an assertion. It waits for its turn.
+//! * **A defragmentation fails** only on a faulty disk, and never because of an assertion.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,10 +16,12 @@ use lockstep_core::mvcc::read::Read;
 use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::{AlarmMember, AlarmType};
 
+use super::{Answered, request_of};
 use super::{Checker, Objection, PerMember, Seen, Served, object, object_naming};
+use crate::facts::GateFact;
 use crate::facts::{BUG, Fact};
 use crate::health::{Condition, Health};
-use crate::history::{Operation, Outcome, Turn};
+use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
 
 /// A periodic compactor looks at the store so many times in a period.
@@ -190,7 +192,7 @@ impl Housekeeping {
                     format!("with {usage:?}, a leader compacts at {least} to {most}, not at {chosen:?}"),
                 );
             }
-            Fact::HealerRuns { usage, leads, alarms, effects } => {
+            Fact::HealerRuns { usage, leads, ref alarms, ref effects } if self.knobs.quota_auto_heal > 0 => {
                 let story = || format!("with {usage:?} and {alarms:?}, the healer does {effects:?}");
                 return member
                     .heals(usage, (leads, self.has_tenants), alarms, effects)
@@ -232,7 +234,7 @@ impl Checker for Housekeeping {
                 self.health.clone_from(health);
             }
             Seen::Stored { member, index } => self.members.of(*member).stored = *index,
-            Seen::Turn { member, turn: Turn::Tick(_) } => return self.commits_in_time(now_us, *member),
+            Seen::Turn { member, turn: GateFact::Tick(_) } => return self.commits_in_time(now_us, *member),
             Seen::Asked { number, member, operation: Operation::Put { .. }, .. } => {
                 let member = self.members.of(*member);
                 member.puts.insert(*number, (member.size_bytes, member.size_bytes));
@@ -242,15 +244,14 @@ impl Checker for Housekeeping {
                 let (bytes, is_in_force) = ((key.len() + value.len()) as u64, now_us < self.knobs.safety_ms * 1_000);
                 return self.members.of(*member).answered(*number, bytes, outcome, is_in_force);
             }
-            Seen::Served { served: Served::Checked { request, .. }, .. } => {
-                self.has_tenants |= request.tenant_change.is_some()
-            }
             Seen::Committed { entries, .. } => {
+                let unknown = entries.iter().take_while(|_| self.knobs.quota_auto_heal > 0 && !self.has_tenants);
+                self.has_tenants |= unknown.filter_map(request_of).any(|request| request.tenant_change.is_some());
                 let sizes = entries.iter().map(|entry| entry.data().len() as u64);
                 self.largest_entry_bytes = sizes.fold(self.largest_entry_bytes, u64::max);
             }
             // Any request, with a rougher bound than that of a put.
-            Seen::Served { member, served: Served::Replied { result: Err(EtcdError::NoSpaceLeft), .. } } => {
+            Seen::Served { member, served: Served::Answered(Answered { result: Err(EtcdError::NoSpaceLeft), .. }) } => {
                 let Member { quota_bytes, peak_bytes, .. } = *self.members.of(*member);
                 if quota_bytes.is_none_or(|quota| peak_bytes + 2 * (self.largest_entry_bytes + SLACK_BYTES) < quota) {
                     let story = format!("member {member} has had at most {peak_bytes} bytes of {quota_bytes:?}");

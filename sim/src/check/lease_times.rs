@@ -49,6 +49,8 @@ struct Keeper {
     /// The applied index at which the leader is stuck, and since when by its clock.
     stuck: Option<(u64, u64)>,
     stands_still: bool,
+    /// A member may be an etcd, which would not reset a checkpoint.
+    lacks_checkpoints: bool,
 }
 
 #[derive(Debug, Default)]
@@ -88,7 +90,10 @@ impl Keeper {
         match fact {
             KeeperFact::Started(with) => (self.election_ms, self.checkpoint_ms) = (with.extend_ms, with.checkpoint_ms),
             KeeperFact::Changed(changes) => changes.iter().for_each(|change| self.changed(*change)),
-            KeeperFact::Observed(status) => self.observed(status),
+            KeeperFact::Observed { status, uses_checkpoints } => {
+                self.lacks_checkpoints = !uses_checkpoints;
+                self.observed(status);
+            }
             KeeperFact::Proved(term) => self.proved(*term),
             KeeperFact::Renewed { id, ttl_s } => return self.renewed(*id, *ttl_s),
             KeeperFact::Told { id, ttls_s } => return self.told(*id, *ttls_s),
@@ -139,7 +144,8 @@ impl Keeper {
         let Some((_, since_ms)) = self.leads.filter(|_| !self.is_proved) else { return };
         self.is_proved = true;
         for lease in self.leases.values_mut() {
-            let left_s = if lease.checkpoint_s > 0 { lease.checkpoint_s } else { lease.ttl_s };
+            let left_s =
+                if lease.checkpoint_s > 0 && !self.lacks_checkpoints { lease.checkpoint_s } else { lease.ttl_s };
             lease.expires_ms.get_or_insert(since_ms + self.election_ms + ms(left_s));
             lease.touched_ms = self.now_ms;
         }
@@ -226,7 +232,8 @@ impl Keeper {
         // The number of revocations in flight is limited.
         let revokes = asks || self.leases.values().any(|lease| lease.is_revoking);
         for (id, lease) in &self.leases {
-            let is_old = lease.touched_ms + self.election_ms + 2 * self.checkpoint_ms < self.now_ms;
+            let is_old =
+                !self.lacks_checkpoints && lease.touched_ms + self.election_ms + 2 * self.checkpoint_ms < self.now_ms;
             let place = match lease.has_expired(self.now_ms) {
                 true if !revokes => "expired lease is not revoked",
                 false if (is_old || lease.is_awaited) && !lease.is_checkpointing => "checkpoint is not written",
@@ -274,7 +281,7 @@ impl Checker for LeaseTimes {
             Seen::Ended { member } => drop(self.keepers.remove(member)),
             Seen::Within { member, fact: Fact::Keeper(now, fact) } => {
                 self.keepers.entry(*member).or_default().see(now.0, fact).map_err(|it| it.at(*member))?;
-                if let KeeperFact::Observed(status) = fact {
+                if let KeeperFact::Observed { status, .. } = fact {
                     return self.compare(*member, status.applied).map_err(|it| it.at(*member));
                 }
             }

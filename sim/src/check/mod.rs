@@ -87,10 +87,11 @@ use lockstep_proto::raftpb::{Entry, EntryType, HardState, Message};
 
 #[doc(hidden)]
 pub use self::jury::Jury;
-pub use self::model::Served;
+pub use self::model::{Answered, Served};
 use crate::facts::Fact;
+use crate::facts::GateFact;
 use crate::health::Health;
-use crate::history::{Operation, Outcome, Turn};
+use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
 use crate::limits::Circumstance;
 use crate::ops::{LockOp, WatchSpec};
@@ -233,7 +234,7 @@ pub enum Seen<'a> {
     /// for example after a timeout.
     Answered { number: u64, client: u64, member: u64, operation: &'a Operation, outcome: &'a Outcome },
     /// Something happens at the gates of this member.
-    Turn { member: u64, turn: &'a Turn },
+    Turn { member: u64, turn: &'a GateFact },
     /// A member serves a request.
     Served { member: u64, served: &'a Served<'a> },
     /// Something happens within this member that no client sees.

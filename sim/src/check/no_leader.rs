@@ -185,6 +185,9 @@ impl Checker for NoLeader {
             Seen::Within { member, fact: &Fact::Straggler { until_us } } => {
                 self.members.of(member).alone_us = until_us.max(self.members.of(member).alone_us);
             }
+            Seen::Within { member, fact: Fact::SlowReader(watcher) } => {
+                _ = self.members.of(member).watching.remove(watcher)
+            }
             Seen::Asked { number, client, member, operation } if self.clients.contains(&client) => {
                 if let Operation::Watch(ask) = operation {
                     self.watchers.insert(ask.watcher());

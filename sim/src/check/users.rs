@@ -4,10 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use lockstep_core::member::apply::txn::is_readonly;
 use lockstep_core::member::auth::Auth;
 use lockstep_core::member::error::EtcdError;
 use lockstep_proto::authpb::Permission;
 use lockstep_proto::authpb::permission::Type;
+use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 
 use super::model::shape::{Part, contains, parts};
@@ -147,10 +149,12 @@ impl Users {
 
     /// What a member decides when a call arrives.
     pub(super) fn admit(&self, by: &RequestHeader, request: &InternalRaftRequest) -> Decision {
-        if request.compaction.is_some() || request.alarm.is_some() {
+        if request.compaction.is_some() || request.alarm.is_some_and(|alarm| alarm.action() != AlarmAction::Get) {
             return self.require_root(&by.username);
         }
-        require(!self.is_on || request.authenticate.is_some() || !by.username.is_empty(), EtcdError::UserEmpty)
+        // As in etcd, a read needs a user only for its keys.
+        let needs_none = request.authenticate.is_some() || request.txn.as_ref().is_some_and(is_readonly);
+        require(!self.is_on || needs_none || !by.username.is_empty(), EtcdError::UserEmpty)
     }
 
     /// What a member decides when it carries a request out. `leases` has the keys of each lease.

@@ -1,12 +1,15 @@
 //! Checks that a member neither forwards nor appends a put after its client has given up. Sent later, the put could
 //! undo what that client has done since. A copy that was sent already may still be applied.
 
+use std::collections::BTreeMap;
+
 use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::{Entry, MessageType};
 use prost::Message;
 
 use super::{Checker, Objection, PerMember, Seen, object};
+use crate::facts::Fact;
 use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
 
@@ -20,6 +23,8 @@ pub(super) struct Withdrawals {
 struct Member {
     steps: u64,
     leads: bool,
+    /// Key and value of each put whose client has left, until the member notices that.
+    left: BTreeMap<u64, (String, String)>,
     /// Key and value of each put that was given up, and the member's steps until then.
     withdrawn: Vec<(String, String, u64)>,
 }
@@ -62,14 +67,18 @@ impl Checker for Withdrawals {
                 self.of.of(member).withdrawn.retain(|(_, same, _)| same != value);
             }
             Seen::Answered {
+                number,
                 member,
                 operation: Operation::Put { key, value },
                 outcome: Outcome::Unknown { .. },
                 ..
             } if self.is_on => {
                 sometimes!("judged: write is withdrawn");
+                self.of.of(member).left.insert(number, (key.clone(), value.clone()));
+            }
+            Seen::Within { member, fact: Fact::ClientLeft(number) } => {
                 let member = self.of.of(member);
-                member.withdrawn.push((key.clone(), value.clone(), member.steps));
+                member.withdrawn.extend(member.left.remove(number).map(|(key, value)| (key, value, member.steps)));
             }
             Seen::Sent { message, .. } if message.r#type() == MessageType::MsgProp => {
                 return self.proposes(message.from(), &message.entries);

@@ -2,7 +2,6 @@
 
 use lockstep_core::member::apply::Reply;
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::leaderless::Leadership;
 use lockstep_core::member::membership::replica;
 use lockstep_core::member::raft::{Input, Proposal};
 use lockstep_core::member::relay::{Effect, Envelope, Relay};
@@ -39,21 +38,12 @@ impl SimMember {
         self.failover
     }
 
-    pub(crate) fn leadership(&self) -> Leadership {
-        let Some(process) = &self.process else { return Leadership::Missing };
-        Leadership::of(process.status().leader, process.consensus.recent_leader())
-    }
-
     pub(crate) fn set_ailment(&mut self, has_ailment: bool) {
         self.process.iter_mut().for_each(|process| process.consensus.set_ailment(has_ailment));
     }
 
     pub(crate) fn set_links(&mut self, links: Links) {
         self.process.iter_mut().for_each(|process| process.consensus.set_links(links.clone()));
-    }
-
-    pub(crate) fn election_ticks(&self) -> u64 {
-        self.setup.raft.election_ticks as u64
     }
 
     /// All connections with this peer have ended, and a new one was refused.

@@ -3,13 +3,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lockstep_core::member::apply::v2::Question;
 use lockstep_core::member::apply::{Change, Effect, Input, Reply, Response};
 use lockstep_core::member::driver::ToApply;
+use lockstep_core::member::driver::ToBackend;
 use lockstep_core::member::snapshot;
+use lockstep_core::member::tenants::Tenants;
+use lockstep_core::member::v2::{Answer, Found};
 use lockstep_core::mvcc::read::{Error, Read, Revision};
 use lockstep_core::mvcc::{Bucket, View};
 use lockstep_core::ports::dice::SeededDice;
 
+use super::server::{Memory, SimServer};
 use super::{Process, SimMember};
 use crate::disk::MemDisk;
 
@@ -27,9 +32,7 @@ impl SimMember {
     /// Lets apply and the store finish their work, and commits it. The events are lost.
     pub(crate) fn finish_store(&mut self) {
         // A compaction waits for the watchers of a large deletion.
-        if let Some(process) = &mut self.process {
-            process.watching.close_all(self.now);
-        }
+        self.server().into_iter().for_each(SimServer::hang_up_all);
         // The first commit may be skipped, because it meets one that has waited for the log.
         for _ in 0..3 {
             for _ in 0..MOST_STEPS {
@@ -42,6 +45,29 @@ impl SimMember {
                 self.store_commit();
             }
             self.commit_due();
+        }
+    }
+
+    pub(crate) fn memory(&self) -> Option<Memory> {
+        let process = self.process.as_ref()?;
+        let (index, is_swept) = (process.view.applied_index(), process.is_swept());
+        Some(process.server.as_ref()?.memory(index, is_swept, is_swept && !process.apply.compacts()))
+    }
+
+    pub(crate) fn is_swept(&self) -> bool {
+        self.process.as_ref().is_some_and(Process::is_swept)
+    }
+
+    pub(crate) fn tenants(&self) -> Arc<Tenants> {
+        self.process.as_ref().map_or_else(Arc::default, |process| process.tenants.clone())
+    }
+
+    /// The whole tree of the v2 API as it is now, and the index that this member has applied.
+    pub(crate) fn v2_tree(&self) -> Option<(u64, Found)> {
+        let applier = self.process.as_ref()?.apply.applier();
+        match applier.v2_tree().try_ask(Question::Get { path: b"/".to_vec() }) {
+            Ok(Ok(Answer::Found(found))) => Some((applier.applied(), found)),
+            _ => unreachable!("the tree has a root, and no other thread"),
         }
     }
 
@@ -84,7 +110,7 @@ impl SimMember {
     pub(crate) fn derived_state(&mut self, with_rows: bool) -> Result<Vec<String>, Error> {
         let Some(process) = &mut self.process else { return Ok(vec!["no process".to_owned()]) };
         let (view, auth, members) = (&process.view, &process.auth, process.apply.applier().membership());
-        let tenants = process.turns.tenants.all().map(|tenant| (&tenant.settings, tenant.used()));
+        let tenants = process.tenants.all().map(|tenant| (&tenant.settings, tenant.used()));
         let mut parts = vec![
             format!("entry {} of term {}", view.applied_index(), view.term()),
             format!("revisions {} to {}", view.compact_rev(), view.rev()),
@@ -113,6 +139,11 @@ impl SimMember {
 }
 
 impl Process {
+    /// A sweep always has its next step in the queue of apply, unless the installation of a snapshot holds it back.
+    fn is_swept(&self) -> bool {
+        self.to_apply.due == 0 && !self.to_backend.iter().any(|message| matches!(message, ToBackend::Install(_)))
+    }
+
     pub(super) fn note_attached(&mut self, changes: &[Change]) {
         for kv in changes.iter().flat_map(|change| &change.events) {
             match kv.lease {

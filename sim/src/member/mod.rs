@@ -4,6 +4,8 @@
 //! that gives it a part of the queue; `wires` delivers the outputs. The process may die between any two calls:
 //! [`SimMember::crash`] drops unsynced data, and [`SimMember::boot`] starts again from the disk with the same steps
 //! as a real member. The caller decides about order, delays and faults.
+//!
+//! In the world, a member also runs the node, the services and the jobs of a real server: see `server`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,14 +20,13 @@ use lockstep_core::member::driver::{
 };
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::hashes::CompactionHashes;
-use lockstep_core::member::jobs::v2_expiry::Expiry;
 use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::membership::{DEFAULT_MAX_LEARNERS, Member, Membership, generation, ids, replica};
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::{Fetch, Input, Persist, Proposal, ReadRequest, Standing, Status, Yielded};
 use lockstep_core::member::relay::Relay;
 use lockstep_core::member::repair::Cause;
-use lockstep_core::member::v2::Notice;
+use lockstep_core::member::tenants::Tenants;
 use lockstep_core::member::watch;
 use lockstep_core::member::{fair, lease};
 use lockstep_core::mvcc::read::Read;
@@ -35,26 +36,34 @@ use lockstep_core::ports::dice::SeededDice;
 use lockstep_core::sometimes;
 use lockstep_core::tunable::Tunable;
 use lockstep_core::wal;
+use lockstep_proto::etcdserverpb::LeaseGrantRequest;
 use lockstep_proto::etcdserverpb::{AlarmMember, Attributes, InternalRaftRequest, RequestHeader};
 use lockstep_proto::raftpb;
 use prost::Message;
 
 use crate::disk::{Loss, MemDisk};
 use crate::facts::Fact;
-use crate::history::Turn;
-use crate::lease_driver::Keeping;
-use crate::watch_driver::{StreamResponse, Watching};
 
-pub(crate) mod calls;
+mod connections;
+mod environment;
 mod failover;
 mod inspect;
-mod sessions;
+pub(crate) mod server;
 mod steps;
+mod tasks;
 mod transfers;
-mod turns;
-mod v2;
+mod watch_facts;
 mod wires;
 
+pub(crate) use self::connections::Caller;
+pub use self::environment::{ContenderStep, Paced, Report, Told, Weighed};
+pub use self::server::Memory;
+use self::server::SimServer;
+pub use self::tasks::Origin;
+use crate::knobs::Knobs;
+
+/// The lane of the ids of requests that do not come from the services.
+const OWN_LANE: usize = ids::LANES - 1;
 const COMPACT_REVISIONS: Tunable = Tunable::new(1_000, 4);
 const BATCH_OPERATIONS: Tunable = Tunable::new(10_000, 24);
 /// Simulated members have far fewer changes than a server, so their lanes fall behind sooner.
@@ -178,26 +187,13 @@ pub enum Event {
         view: Arc<View>,
         led: Option<u64>,
     },
-    /// A response on a watch stream, or the end of the stream.
-    Watch(StreamResponse),
-    /// Users or roles have changed: the caller should check the rights of open watch streams again.
-    UsersChanged,
-    /// Leases or the leadership have changed: the caller should try pending lease requests again.
-    LeaseChanged,
-    /// An event for a watcher of the v2 API.
-    V2(Notice),
     /// Readers use this view from now on.
     Published(Arc<View>),
     Applied {
         index: u64,
     },
-    /// The response to a request of one of this member's clients.
+    /// The response to a request that does not come from the services.
     Reply {
-        request: u64,
-        result: Result<Response, EtcdError>,
-    },
-    /// A request is applied after it was answered with a timeout.
-    LateReply {
         request: u64,
         result: Result<Response, EtcdError>,
     },
@@ -227,7 +223,7 @@ pub enum Event {
     Yielded(Yielded),
     /// The process has stopped itself, for this reason.
     Died(String),
-    Turn(Turn),
+    Server(Report),
 }
 
 /// A member with its disk, which survives the end of the process.
@@ -236,7 +232,11 @@ pub struct SimMember {
     /// That of its last boot.
     pub(crate) cluster_id: u64,
     setup: Setup,
-    limits: turns::Limits,
+    /// `None`: the member has only its stages.
+    server_flags: Option<server::Flags>,
+    /// Zero: as in the server.
+    sweep_keys: usize,
+    pub(crate) commit_wait_ms: u64,
     failover: failover::Flags,
     /// `--replica`.
     pub(crate) has_replica_flag: bool,
@@ -257,6 +257,7 @@ pub struct SimMember {
 
 /// The state of the process, which a crash destroys.
 struct Process {
+    server: Option<SimServer>,
     consensus: ConsensusStage,
     log: LogStage,
     apply: ApplyStage,
@@ -272,9 +273,8 @@ struct Process {
     to_backend: VecDeque<ToBackend>,
     jobs: Vec<Job>,
     alarms: Vec<AlarmMember>,
-    /// The compact revision at which the quota was exceeded, by the id of the read before the alarm.
-    excesses: BTreeMap<u64, i64>,
     auth: Arc<Auth>,
+    tenants: Arc<Tenants>,
     view: Arc<View>,
     /// See [`apply::Input::LogDurable`].
     log_durable: Option<u64>,
@@ -285,13 +285,7 @@ struct Process {
     /// The writes of clients that consensus has, by their ids.
     proposed: BTreeMap<u64, Proposal>,
     relay: Option<Relay>,
-    turns: turns::Turns,
     reads: WaitingReads,
-    watching: Watching,
-    keeping: Keeping,
-    v2_expiry: Expiry,
-    /// Whether the member led at that job's last turn, and the time of its next. `None` after a change of keys.
-    v2_due: Option<(bool, Instant)>,
     compaction_hashes: CompactionHashes,
     open_defragmentations: u64,
     /// The revision and the lease of each key that was put with one, until [`Process::check_attached`].
@@ -323,10 +317,10 @@ pub struct Queues {
     pub defragments: bool,
     pub compaction: bool,
     pub jobs: usize,
-    /// The number of published views that the watch machine has not processed yet.
-    pub published: usize,
-    pub watch: bool,
-    pub lease: bool,
+    /// The tasks that are due on the threads that serve clients.
+    pub serving: usize,
+    /// The same on the main runtime.
+    pub background: usize,
 }
 
 impl SimMember {
@@ -338,7 +332,9 @@ impl SimMember {
             cluster_id: 0,
             setup,
             disk: MemDisk::new(),
-            limits: Default::default(),
+            server_flags: None,
+            sweep_keys: 0,
+            commit_wait_ms: driver::BATCH_WAIT_MS,
             failover: Default::default(),
             has_replica_flag: false,
             is_previous: false,
@@ -350,6 +346,13 @@ impl SimMember {
             events: Vec::new(),
             now: Instant(0),
         }
+    }
+
+    /// Only members with an odd id sweep small deletions, so that the checkers compare both ways.
+    pub(crate) fn with_server(self, knobs: &Knobs) -> SimMember {
+        let commit_wait_ms = if knobs.store_commit_ms == 0 { driver::BATCH_WAIT_MS } else { knobs.store_commit_ms };
+        let sweep_keys = (knobs.sweep_keys * (self.id % 2)) as usize;
+        SimMember { server_flags: Some(server::Flags::of(knobs)), sweep_keys, commit_wait_ms, ..self }
     }
 
     pub(crate) fn with_repairs(self, repairs_rows: bool) -> SimMember {
@@ -385,10 +388,6 @@ impl SimMember {
     pub fn replace_disk(&mut self, disk: MemDisk) {
         assert!(self.process.is_none(), "a running member keeps its disk");
         self.disk = disk;
-    }
-
-    pub(crate) fn compaction_hashes(&self) -> CompactionHashes {
-        self.process.as_ref().map(|process| process.compaction_hashes.clone()).unwrap_or_default()
     }
 
     pub(crate) fn log_reader(&self) -> Option<lockstep_core::wal::Reader> {
@@ -436,7 +435,7 @@ impl SimMember {
             max_learners: DEFAULT_MAX_LEARNERS,
             // No simulated member is an etcd.
             min_lease_ttl_s: 1,
-            sweep_keys: if self.limits.sweep_keys == 0 { fair::SWEEP_KEYS } else { self.limits.sweep_keys },
+            sweep_keys: if self.sweep_keys == 0 { fair::SWEEP_KEYS } else { self.sweep_keys },
             portions: apply::Portions {
                 compact_revisions: COMPACT_REVISIONS.get(),
                 batch_operations: BATCH_OPERATIONS.get(),
@@ -449,13 +448,18 @@ impl SimMember {
         };
         let epoch = booted.epoch;
         let Machines { stages, feed, lanes } = Machines::build(booted, &settings, snapshots.clone());
+        let server = self.server_flags.as_ref().map(|flags| {
+            let first_request_id = self.setup.nonce.first_request_id(self.id, epoch);
+            let settings = flags.settings(&self.setup, self.cluster_id, first_request_id, self.has_replica_flag);
+            SimServer::start(flags, &settings, self.now, &stages, (feed, lanes))
+        });
         let Stages { consensus, log, apply, backend, first } = stages;
         let view = apply.applier().view();
         self.process = Some(Process {
             consensus,
             log,
             apply,
-            commit_timer: driver::CommitTimer::new(self.commit_wait_ms()),
+            commit_timer: driver::CommitTimer::new(self.commit_wait_ms),
             backend,
             snapshots,
             transfers: Default::default(),
@@ -467,8 +471,8 @@ impl SimMember {
             to_backend: VecDeque::new(),
             jobs: Vec::new(),
             alarms: Vec::new(),
-            excesses: BTreeMap::new(),
             auth: Arc::default(),
+            tenants: Arc::default(),
             log_durable: None,
             durable_rev: view.rev(),
             reads: WaitingReads::new(view.applied_index()),
@@ -476,12 +480,8 @@ impl SimMember {
             requests: BTreeSet::new(),
             proposed: BTreeMap::new(),
             relay: self.failover.relay.then(|| Relay::new(self.id, self.setup.raft.election_ticks as u64)),
-            turns: turns::Turns::new(self.limits),
-            watching: Watching::new(feed, lanes),
-            keeping: Keeping::new(self.setup.lease),
-            v2_expiry: Expiry::default(),
-            v2_due: None,
-            compaction_hashes: CompactionHashes::default(),
+            compaction_hashes: server.as_ref().map(SimServer::compaction_hashes).unwrap_or_default(),
+            server,
             open_defragmentations: 0,
             attached: BTreeMap::new(),
             facts: Vec::new(),
@@ -511,6 +511,7 @@ impl SimMember {
     /// Sets the reading of the member's clock. It stays the same until the caller sets it again.
     pub(crate) fn set_clock(&mut self, now: Instant) {
         self.now = now;
+        self.server().into_iter().for_each(|server| server.set_clock(now));
     }
 
     /// Returns the events that no other call has returned yet. Call this after [`SimMember::input`]: `input`
@@ -519,7 +520,34 @@ impl SimMember {
         std::mem::take(&mut self.events)
     }
 
+    /// What has happened within the process since the last call.
+    pub(crate) fn take_facts(&mut self) -> Vec<Fact<'static>> {
+        self.process.as_mut().map(|process| std::mem::take(&mut process.facts)).unwrap_or_default()
+    }
+
     // Messages and requests.
+
+    /// `None` while the member is down.
+    pub(crate) fn server(&mut self) -> Option<&mut SimServer> {
+        self.process.as_mut()?.server.as_mut()
+    }
+
+    /// Submits a request that needs no user, and whose result nobody waits for. Returns its id.
+    pub(crate) fn propose_and_forget(&mut self, request: InternalRaftRequest, expires: Instant) -> Option<u64> {
+        let process = self.process.as_mut()?;
+        let id = process.next_id(self.id);
+        let data = InternalRaftRequest { header: Some(header(id, Identity::MEMBER)), ..request }.encode_to_vec().into();
+        process.input(Input::Propose(Proposal { data, expires, term: None }));
+        Some(id)
+    }
+
+    /// Asks for a lease whose id this member chooses. Returns the ids of the lease and of the request. Nobody waits for
+    /// the result.
+    pub(crate) fn grant_any(&mut self, ttl: i64, expires: Instant) -> Option<(i64, u64)> {
+        let id = ids::lease_id(self.process.as_mut()?.next_id(self.id));
+        let request = InternalRaftRequest { lease_grant: Some(LeaseGrantRequest { id, ttl }), ..Default::default() };
+        Some((id, self.propose_and_forget(request, expires)?))
+    }
 
     pub fn input(&mut self, input: Input) {
         match (&mut self.process, input) {
@@ -611,6 +639,7 @@ impl SimMember {
     /// Removes the quota, for the running process and for all later ones.
     pub(crate) fn lift_quota(&mut self) {
         self.setup.quota_bytes = None;
+        self.server().inspect(|server| server.server.lift_quota());
         self.run(|process, _| process.apply.applier_mut().set_quota(None));
     }
 
@@ -620,7 +649,9 @@ impl SimMember {
     }
 
     pub fn queues(&self) -> Queues {
-        self.process.as_ref().map_or(Queues::default(), |process| Queues {
+        let Some(process) = &self.process else { return Queues::default() };
+        let (serving, background) = process.server.as_ref().map_or((0, 0), SimServer::due);
+        Queues {
             inputs: process.to_consensus.due,
             log: process.to_log.len() + usize::from(process.log.wake_at().is_some_and(|at| at <= self.now)),
             unsynced: process.log.needs_sync(),
@@ -631,10 +662,9 @@ impl SimMember {
                 || process.to_backend.iter().any(|message| matches!(message, ToBackend::Defragment)),
             compaction: process.apply.compacts(),
             jobs: process.jobs.len(),
-            published: process.watching.waiting().0,
-            watch: process.watching.waiting() != (0, false),
-            lease: process.keeping.is_due(),
-        })
+            serving,
+            background,
+        }
     }
 
     /// The newest view, which serializable reads use.
@@ -710,19 +740,11 @@ impl Process {
 
     fn next_id(&mut self, member: u64) -> u64 {
         self.sequence += 1;
-        ids::request_id(self.nonce.first_request_id(member, self.epoch), 0, self.sequence)
+        ids::request_id(self.nonce.first_request_id(member, self.epoch), OWN_LANE as u64, self.sequence)
     }
 
     fn input(&mut self, input: Input) {
         self.to_consensus.push(ToConsensus::Input(input));
-    }
-
-    /// Proposes a request in the member's own name. Returns its id.
-    fn propose_own(&mut self, member: u64, request: InternalRaftRequest, expires: Instant, term: Option<u64>) -> u64 {
-        let id = self.next_id(member);
-        let request = InternalRaftRequest { header: Some(header(id, Identity::MEMBER)), ..request };
-        self.input(Input::Propose(Proposal { data: request.encode_to_vec().into(), expires, term }));
-        id
     }
 
     fn ask_apply(&mut self, input: apply::Input) {

@@ -3,16 +3,39 @@
 use std::mem::discriminant;
 
 use lockstep_core::member::apply;
+use lockstep_core::member::driver::ToConsensus;
 use lockstep_core::member::driver::{Done, Job, NeverFull, Output, ToApply, ToBackend};
+use lockstep_core::member::raft::Input;
 use lockstep_core::ports::clock::Instant;
 
+use super::server::SimServer;
 use super::{Event, Process, SimMember};
 
 impl SimMember {
     /// Consensus processes all messages that wait for it.
     pub fn step(&mut self, now: Instant) -> Vec<Event> {
-        self.now = now;
+        self.set_clock(now);
+        let Some(process) = &self.process else { return self.take_events() };
+        let shows_progress = |message| matches!(message, &ToConsensus::Input(Input::Tick | Input::ConfChange(_)));
+        let shows_progress = process.to_consensus.messages.iter().any(shows_progress);
         self.run(|process, out| process.consensus.step(now, process.to_consensus.take(usize::MAX), out));
+        if let Some(Process { server: Some(server), consensus, .. }) = &self.process {
+            server.end_step_of_consensus(consensus, shows_progress);
+        }
+        self.take_events()
+    }
+
+    /// Runs the tasks that are due: see [`SimServer::step`].
+    pub(crate) fn run_tasks(&mut self, serves: bool, left: usize) -> Vec<Event> {
+        self.server().into_iter().for_each(|server| server.step(serves, left));
+        self.take_from_server();
+        self.take_events()
+    }
+
+    /// The node looks at its deadlines.
+    pub(crate) fn beat(&mut self) -> Vec<Event> {
+        self.server().into_iter().for_each(SimServer::tick);
+        self.take_from_server();
         self.take_events()
     }
 
@@ -144,17 +167,10 @@ impl SimMember {
 
     /// Adds a request for a defragmentation to the queue of apply.
     pub(crate) fn defragment(&mut self) {
-        self.ask_to_defragment().and_then(|id| self.process.as_mut()?.requests.take(&id));
-    }
-
-    /// The end is an [`Event::Reply`] with the returned id.
-    pub(crate) fn ask_to_defragment(&mut self) -> Option<u64> {
-        let process = self.process.as_mut()?;
+        let Some(process) = &mut self.process else { return };
         let id = process.next_id(self.id);
         process.open_defragmentations += 1;
-        process.requests.insert(id);
         process.ask_apply(apply::Input::Defragment { id });
-        Some(id)
     }
 
     pub(super) fn run(&mut self, step: impl FnOnce(&mut Process, &mut Vec<Output>)) {

@@ -1,26 +1,23 @@
 //! Delivers the outputs of a member's stages, and describes them to the caller as [`Event`]s.
 
-use std::sync::Arc;
-
 use lockstep_core::member::apply;
 use lockstep_core::member::driver::{Confirmed, Notice, Output, ToApply, ToBackend, ToConsensus, ToLog};
-use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::jobs::{quota, v2_expiry};
-use lockstep_core::member::raft::{Input, Proposal, ReadRequest};
+use lockstep_core::member::membership::ids;
+use lockstep_core::member::raft::{Input, ReadRequest};
 use lockstep_core::mutation;
-use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::clock::Instant;
+use lockstep_proto::etcdserverpb::request_op::Request;
+use lockstep_proto::etcdserverpb::{InternalRaftRequest, TxnRequest};
+use lockstep_proto::raftpb::Entry;
 use prost::Message;
 
+use super::OWN_LANE;
 use super::{Event, Process, SimMember};
-use crate::clock::unix_ns;
 use crate::facts::Fact;
-
-/// The time after which the proposal of an alarm expires.
-const ALARM_PATIENCE_MS: u64 = 10_000;
 
 impl SimMember {
     pub(super) fn deliver(&mut self, outputs: Vec<Output>) {
+        let mut has_notices = false;
         let mut has_members = false;
         let mut has_alarms = false;
         for output in outputs {
@@ -53,17 +50,36 @@ impl SimMember {
                 Output::Clients(notice) => {
                     has_members |= matches!(notice, Notice::Membership(_));
                     has_alarms |= matches!(notice, Notice::Alarms(_));
-                    process.tell(self.id, self.now, notice, &mut self.events);
+                    process.tell(self.now, notice, &mut self.events);
+                    has_notices = true;
                 }
                 Output::Job(job) => process.jobs.push(job),
                 Output::Fatal(reason) => self.die(reason),
             }
+        }
+        if has_notices {
+            self.server().inspect(|server| server.server.end_step_of_apply());
+            self.take_from_server();
         }
         // The notices do not contain their index. So members and alarms are reported once, as they are after all.
         let Some(process) = &self.process else { return };
         let (index, membership) = (process.apply.applier().applied(), process.apply.applier().membership());
         self.events.extend(has_alarms.then(|| Event::Alarms { index, raised: process.alarms.clone() }));
         self.events.extend(has_members.then(|| Event::Members { index, membership: membership.clone() }));
+    }
+
+    /// Takes what the node, the services and the jobs have sent to the stages, and what they report.
+    pub(super) fn take_from_server(&mut self) {
+        let Some(process) = &mut self.process else { return };
+        let Some(server) = &process.server else { return };
+        self.events.extend(server.surroundings.reports.take().into_iter().map(Event::Server));
+        let (to_consensus, to_apply) = server.take_messages();
+        to_consensus.into_iter().for_each(|message| process.submit(message));
+        for message in to_apply {
+            process.open_defragmentations +=
+                u64::from(matches!(message, ToApply::Input(apply::Input::Defragment { .. })));
+            process.to_apply.push(message);
+        }
     }
 }
 
@@ -87,106 +103,95 @@ fn describe(output: &Output) -> Option<Event> {
 }
 
 impl Process {
-    /// Does for the member `id` what the node of a real member does.
-    fn tell(&mut self, id: u64, now: Instant, notice: Notice, events: &mut Vec<Event>) {
-        match notice {
+    fn submit(&mut self, message: ToConsensus) {
+        match message {
+            ToConsensus::Batch(messages) => return messages.into_iter().for_each(|message| self.submit(message)),
+            ToConsensus::Input(Input::Read(ReadRequest { id, .. })) => self.facts.push(Fact::ReadWaits(id)),
+            _ => {}
+        }
+        self.to_consensus.push(message);
+    }
+
+    /// Takes the answers to requests that do not come from the services. The node gets all else.
+    fn tell(&mut self, now: Instant, mut notice: Notice, events: &mut Vec<Event>) {
+        match &mut notice {
             Notice::Reads(confirmed) => {
                 let reads = confirmed.reads.iter().map(|read| read.id).collect();
                 events.push(Event::ReadIndex { reads, index: confirmed.index });
-                let ready = self.reads.confirmed(now, confirmed);
-                self.serve_reads(id, ready, events);
+                let reads = Vec::from_iter(confirmed.reads.extract_if(.., |read| ids::lane_of(read.id) == OWN_LANE));
+                if !reads.is_empty() {
+                    let ready = self.reads.confirmed(now, Confirmed { reads, ..*confirmed });
+                    self.serve_reads(ready, events);
+                }
             }
             Notice::Publish { view, changes } => {
                 self.view = view.clone();
                 self.note_durable_rev();
-                self.watching.publish(&view, &changes);
-                self.note_attached(&changes);
+                self.note_attached(changes);
                 let ready = self.reads.published(view.applied_index());
-                events.push(Event::Published(view));
-                self.serve_reads(id, ready, events);
-            }
-            Notice::Auth(auth) => {
-                self.auth = auth;
-                events.push(Event::UsersChanged);
-            }
-            Notice::V2(news) => {
-                let former = self.v2_expiry.changed(news.next_expiry);
-                self.v2_due.take_if(|_| v2_expiry::is_urgent(former, news.next_expiry, || unix_ns(now)));
-                events.extend(news.notices.into_iter().map(Event::V2));
-            }
-            Notice::Membership(_) => {}
-            Notice::LoggedIn { user, prefix, index } => {
-                Arc::make_mut(&mut self.turns.tokens).insert(index, (prefix, user));
-            }
-            Notice::LoggedOut(Some(user)) => {
-                Arc::make_mut(&mut self.turns.tokens).retain(|_, (_, owner)| *owner != user)
-            }
-            Notice::LoggedOut(None) => self.turns.tokens = Arc::default(),
-            Notice::Leases(changes) => {
-                self.keeping.changed(now, &changes);
-                if self.keeping.take_news() {
-                    events.push(Event::LeaseChanged);
-                }
+                events.push(Event::Published(view.clone()));
+                self.serve_reads(ready, events);
             }
             Notice::Replies(replies) => {
-                for reply in replies {
-                    let is_lost = matches!(reply.result, Err(EtcdError::LeaderChanged));
-                    let Some(apply::Reply { id, result }) = self.unless_lost(now, reply) else { continue };
-                    // The client gets a timeout, but a call of `Lock` follows the replies of consensus.
-                    events.extend(
-                        is_lost.then_some(Event::LateReply { request: id, result: Err(EtcdError::LeaderChanged) }),
-                    );
-                    if let Ok(apply::Response::Defragmented(done)) = &result {
+                for reply in &*replies {
+                    if let Ok(apply::Response::Defragmented(done)) = &reply.result {
                         self.open_defragmentations -= 1;
                         self.facts.extend(done.clone().err().map(Fact::DefragmentationFailed));
                     }
-                    if self.requests.remove(&id) {
-                        self.leave(now, id, !matches!(result, Err(EtcdError::Timeout)), events);
-                        let result = match (result, self.turns.deferred.get_mut(&id)) {
-                            (result, Some(view)) => {
-                                *view = Some(self.view.clone());
-                                result
-                            }
-                            (Ok(apply::Response::Deferred(later)), None) => later.read(),
-                            (result, None) => result,
-                        };
-                        events.push(Event::Reply { request: id, result });
-                    } else {
-                        events.push(Event::LateReply { request: id, result });
-                    }
                 }
-                self.admit(now, events);
+                for reply in replies.extract_if(.., |reply| ids::lane_of(reply.id) == OWN_LANE) {
+                    self.answer(now, reply, events);
+                }
             }
-            Notice::Tenants(tenants) => self.turns.tenants = tenants,
-            Notice::Alarms(alarms) => self.alarms = alarms,
-            Notice::NoSpace => {
-                let read = ReadRequest { id: self.next_id(id), expires: Instant(now.0 + ALARM_PATIENCE_MS) };
-                self.excesses.insert(read.id, self.view.compact_rev());
-                self.input(Input::Read(read));
-            }
-            Notice::Yielded(yielded) => events.push(Event::Yielded(yielded)),
+            Notice::Auth(auth) => self.auth = auth.clone(),
+            Notice::Tenants(tenants) => self.tenants = tenants.clone(),
+            Notice::Alarms(alarms) => self.alarms.clone_from(alarms),
+            Notice::Yielded(yielded) => events.push(Event::Yielded(*yielded)),
             Notice::Installed(index) => {
                 self.log_durable = None;
-                events.push(Event::Installed(index));
+                events.push(Event::Installed(*index));
             }
+            _ => {}
+        }
+        if let Some(server) = &mut self.server {
+            server.tell(notice);
         }
     }
 
-    fn serve_reads(&mut self, id: u64, ready: impl IntoIterator<Item = Confirmed>, events: &mut Vec<Event>) {
+    fn answer(&mut self, now: Instant, reply: apply::Reply, events: &mut Vec<Event>) {
+        if let Some(apply::Reply { id, result }) = self.unless_lost(now, reply)
+            && self.requests.remove(&id)
+        {
+            let result = if let Ok(apply::Response::Deferred(later)) = result { later.read() } else { result };
+            events.push(Event::Reply { request: id, result });
+        }
+    }
+
+    fn serve_reads(&self, ready: impl IntoIterator<Item = Confirmed>, events: &mut Vec<Event>) {
         for Confirmed { reads, led, .. } in ready {
-            for &ReadRequest { id: read, expires } in &reads {
-                self.turns.short.entry(read).and_modify(|write| write.has_read = true);
-                let exceeded_at = self.excesses.remove(&read);
-                if let Some(mut alarm) = exceeded_at.and_then(|at| quota::alarm_for_excess(id, at, &self.view)) {
-                    alarm.header.get_or_insert_default().id = self.next_id(id);
-                    self.input(Input::Propose(Proposal { data: alarm.encode_to_vec().into(), expires, term: None }));
-                }
+            events.extend(reads.iter().map(|read| Event::ReadView { read: read.id, view: self.view.clone(), led }));
+        }
+    }
+
+    /// The deliberate bug `ranges-only-at-proposer`. It is here because no stage knows which clients wait.
+    fn drop_needless_ranges(&self, entry: &mut Entry) {
+        fn strip(txn: &mut TxnRequest) {
+            for branch in [&mut txn.success, &mut txn.failure] {
+                branch.retain_mut(|operation| {
+                    if let Some(Request::RequestTxn(nested)) = &mut operation.request {
+                        strip(nested);
+                    }
+                    !matches!(operation.request, Some(Request::RequestRange(_)))
+                });
             }
-            for read in
-                reads.into_iter().filter(|it| !self.requests.contains(&it.id) && !self.keeping.answered(it.id, led))
-            {
-                events.push(Event::ReadView { read: read.id, view: self.view.clone(), led });
-            }
+        }
+        let is_own = |id| self.server.as_ref().is_some_and(|server| server.has_proposed(id));
+        if let Ok(mut request) = InternalRaftRequest::decode(entry.data())
+            && request.header.as_ref().is_some_and(|header| !is_own(header.id))
+            && let Some(txn) = &mut request.txn
+        {
+            strip(txn);
+            entry.data = Some(request.encode_to_vec().into());
         }
     }
 }

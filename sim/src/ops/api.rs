@@ -30,7 +30,7 @@
 //!
 //! Any call can end with these words, in this order:
 //!
-//! * `chunked`: the rows are selected at once and read later, as those of a long answer are.
+//! * `chunked`: the request takes the way of a long one, and the client reads the answer slowly.
 //! * `token 5`, `as root`, `anonymous`: a token, the name in a certificate, or neither. The default is a certificate of
 //!   the client's user.
 //! * `within 20ms`: the client gives up after this time.
@@ -44,7 +44,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_core::member::apply::Response;
-use lockstep_core::member::apply::command::Command;
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use lockstep_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -69,7 +68,7 @@ pub struct ApiOp {
     words: Arc<str>,
     request: Arc<InternalRaftRequest>,
     pub(crate) proof: Proof,
-    /// Whether the rows of the answer are selected first and read later, as those of a long answer are.
+    /// Whether the request takes the way of a long one, and the client reads the answer slowly.
     pub(crate) is_chunked: bool,
     /// When the client gives up, if it does so before its member.
     pub(crate) within_us: Option<u64>,
@@ -91,10 +90,6 @@ pub struct ApiAnswer(pub Arc<Response>);
 impl ApiOp {
     pub fn request(&self) -> &InternalRaftRequest {
         &self.request
-    }
-
-    pub(crate) fn command(&self) -> Command<'_> {
-        Command::of(&self.request).expect("each call has a request")
     }
 
     /// Parses all words after `call`.

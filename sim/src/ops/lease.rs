@@ -49,11 +49,6 @@ impl LeaseOp {
         }
     }
 
-    /// Whether the leader's lease keeper answers this operation, without a log entry.
-    pub(crate) fn is_kept(&self) -> bool {
-        matches!(self, LeaseOp::Keep { .. } | LeaseOp::Leave { .. } | LeaseOp::Left { .. })
-    }
-
     /// The request that is proposed for this operation; `None` if the operation does not go through the log.
     pub fn request(&self) -> Option<InternalRaftRequest> {
         let mut request = InternalRaftRequest::default();
@@ -70,10 +65,6 @@ impl LeaseOp {
 
     pub fn outcome(&self, response: &Response) -> Outcome {
         let (header, answer) = match (self, response) {
-            (LeaseOp::Keys { .. }, Response::LeaseKeys(keys)) => {
-                let keys = keys.iter().map(|key| String::from_utf8_lossy(key).into_owned());
-                (&None, OpAnswer::Keys(keys.collect()))
-            }
             (LeaseOp::Grant { .. }, Response::LeaseGrant(grant)) => {
                 (&grant.header, OpAnswer::Granted { ttl_s: grant.ttl })
             }

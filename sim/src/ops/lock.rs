@@ -24,15 +24,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use lockstep_core::member::apply::Response;
-use lockstep_core::member::apply::range::range;
 use lockstep_core::member::ops::{created_at, op, revision_of};
 use lockstep_core::member::queue::{self, Goal, Place};
 use lockstep_core::mutation;
-use lockstep_core::mvcc::View;
-use lockstep_core::mvcc::read::{Error, Read};
+use lockstep_proto::etcdserverpb::response_op;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, PutRequest, TxnRequest, request_op};
 
-use super::{OpAnswer, prefix_end};
+use super::OpAnswer;
 use crate::history::Outcome;
 use crate::words::{Words, text};
 
@@ -83,10 +81,8 @@ impl LockOp {
         }
     }
 
-    /// Unlike a server, the simulator writes the lease id in a key as a decimal number, as scenarios do.
     fn place(&self) -> Place {
-        let (key, lease) = (self.key().unwrap_or_default().into(), self.lease().unwrap_or(0));
-        Place { prefix: queue::prefix_of(self.room().as_bytes()), key, lease }
+        Place::of(self.room().as_bytes(), self.lease().unwrap_or(0))
     }
 
     pub(crate) fn is_election(&self) -> bool {
@@ -96,12 +92,6 @@ impl LockOp {
     /// Whether the operation begins or ends a call in the background.
     pub(crate) fn is_call(&self) -> bool {
         matches!(self, LockOp::Contend { .. } | LockOp::Abandon { .. })
-    }
-
-    /// The arguments of the call that the operation begins.
-    pub(crate) fn call(&self) -> Option<(Place, Goal)> {
-        let LockOp::Contend { value, .. } = self else { return None };
-        Some((self.place(), if self.is_election() { Goal::Lead(value.clone().into()) } else { Goal::Lock }))
     }
 
     pub(crate) fn is_read(&self) -> bool {
@@ -137,31 +127,40 @@ impl LockOp {
         Outcome::Answer { revision: revision_of(&txn.header), answer }
     }
 
-    /// The range with the keys of all contenders.
-    pub(crate) fn contenders(&self) -> (String, String) {
-        let first = format!("{}/", self.room());
-        let end = prefix_end(&first);
-        (first, end)
+    /// The request of `await` or `observe`. An `await` of a client that has not entered asks like one that has lost its key.
+    pub(crate) fn read(&self, entries: &Entries) -> InternalRaftRequest {
+        let place = self.place();
+        let Some(own) = self.key() else {
+            return InternalRaftRequest { range: Some(queue::oldest(&place.prefix)), ..Default::default() };
+        };
+        let reads = [place.predecessor(entries.get(&own).copied().unwrap_or(1)), place.own()];
+        let success = reads.map(|range| op(request_op::Request::RequestRange(range))).into();
+        InternalRaftRequest { txn: Some(TxnRequest { success, ..Default::default() }), ..Default::default() }
     }
 
-    pub fn read(&self, view: &View, entries: &Entries) -> Result<Outcome, Error> {
-        let place = self.place();
-        let answer = match self.key().map(|own| entries.get(&own).copied()) {
-            None => {
-                let oldest = range(view, &queue::oldest(&place.prefix))?;
-                OpAnswer::Leads(oldest.kvs.first().map(|kv| (text(&kv.key), text(&kv.value))))
+    /// The answer to [`LockOp::read`]. `since` is the create revision of the client's key.
+    pub(crate) fn found(&self, response: &Response, since: Option<i64>) -> Outcome {
+        let (header, answer) = match response {
+            Response::Range(oldest) => {
+                (&oldest.header, OpAnswer::Leads(oldest.kvs.first().map(|kv| (text(&kv.key), text(&kv.value)))))
             }
-            Some(None) => OpAnswer::Ousted,
-            Some(Some(since)) => {
-                let is_first = range(view, &place.predecessor(since))?.kvs.is_empty();
-                match (queue::has_place(&range(view, &place.own())?, since), is_first) {
-                    (false, _) => OpAnswer::Ousted,
-                    (true, true) => OpAnswer::Owns,
-                    (true, false) => OpAnswer::Waits,
-                }
+            Response::Txn(txn) => {
+                let range = |nth: usize| match &txn.responses[nth].response {
+                    Some(response_op::Response::ResponseRange(range)) => range,
+                    _ => panic!("unexpected answer to {self}: {txn:?}"),
+                };
+                (
+                    &txn.header,
+                    match (since.is_some_and(|since| queue::has_place(range(1), since)), range(0).kvs.is_empty()) {
+                        (false, _) => OpAnswer::Ousted,
+                        (true, true) => OpAnswer::Owns,
+                        (true, false) => OpAnswer::Waits,
+                    },
+                )
             }
+            _ => panic!("unexpected answer to {self}: {response:?}"),
         };
-        Ok(Outcome::Answer { revision: view.rev(), answer })
+        Outcome::Answer { revision: revision_of(header), answer }
     }
 
     pub fn parse(verb: &str, words: &mut Words) -> Result<Option<LockOp>, String> {
@@ -206,9 +205,9 @@ impl fmt::Display for LockOp {
     }
 }
 
-/// The key of a contender in a room. It is named after the contender's lease.
+/// The key of a contender in a room. It is named after the contender's lease, in hexadecimal digits.
 pub fn key(room: &str, lease: i64) -> String {
-    format!("{room}/{lease}")
+    format!("{room}/{lease:x}")
 }
 
 /// The key that [`LockOp::Fenced`] writes.

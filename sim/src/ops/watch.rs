@@ -20,6 +20,7 @@
 
 use std::fmt;
 
+use lockstep_proto::etcdserverpb::WatchResponse;
 use lockstep_proto::etcdserverpb::watch_create_request::FilterType;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest};
@@ -184,4 +185,31 @@ pub(super) fn range_end(key: &str, words: &mut Words) -> Result<String, String> 
 
 pub(super) fn print_end(end: &str) -> &str {
     if end == ALL { ALL_WORD } else { end }
+}
+
+/// What a response on a watch stream says.
+#[derive(Debug)]
+pub(crate) enum Heard {
+    Created,
+    Refused(String),
+    Events,
+    Progress,
+    Compacted(i64),
+    Canceled,
+    /// The member cannot read the events.
+    Lost(String),
+}
+
+impl Heard {
+    pub(crate) fn of(response: &WatchResponse) -> Heard {
+        match response {
+            WatchResponse { created: true, canceled: true, cancel_reason, .. } => Heard::Refused(cancel_reason.clone()),
+            WatchResponse { created: true, .. } => Heard::Created,
+            WatchResponse { compact_revision: at @ 1.., .. } => Heard::Compacted(*at),
+            WatchResponse { canceled: true, cancel_reason, .. } if cancel_reason.is_empty() => Heard::Canceled,
+            WatchResponse { canceled: true, cancel_reason, .. } => Heard::Lost(cancel_reason.clone()),
+            WatchResponse { events, .. } if events.is_empty() => Heard::Progress,
+            _ => Heard::Events,
+        }
+    }
 }

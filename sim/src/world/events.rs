@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use lockstep_core::member::v2::Notice;
-use lockstep_core::member::watch::Response;
-use lockstep_core::mvcc::View;
+use lockstep_core::member::v2;
+use lockstep_proto::etcdserverpb::WatchResponse;
 use lockstep_proto::raftpb::Message;
 
-use super::{archive, guard, jobs, leases, locks, repair, wiped};
+use super::questions::Question;
+use super::{archive, guard, repair, wiped};
 use crate::choices::Stage;
 use crate::fault::Fault;
 use crate::history::Operation;
@@ -54,15 +54,15 @@ pub(super) enum What {
     /// The log does what it has put off until its fsync was reported.
     FinishLog,
     StoreCommitDue,
-    /// The periodic tick of the watch machine and the lease keeper, every 100 ms.
+    /// The periodic tick of the node, every 100 ms.
     Beat,
-    WatchTaken {
-        stream: u64,
-        charge: usize,
+    /// A task that was held goes on.
+    Release {
+        task: u64,
     },
+    PeerAsks(Question),
+    PeerAnswers(Question),
     Guard(guard::Step),
-    LockCall(locks::Step),
-    Job(jobs::Step),
     Archive(archive::Step),
     Chore(repair::Chore),
     /// The member stops, because it was removed.
@@ -89,32 +89,29 @@ pub(super) enum What {
         client: u64,
         number: u64,
     },
-    Look {
-        client: u64,
-        number: u64,
-        view: Arc<View>,
-    },
     /// A response arrives on a watch stream.
     Hear {
         stream: u64,
-        response: Response,
+        response: Box<WatchResponse>,
+    },
+    /// A slow client has read all responses.
+    WatchTaken {
+        stream: u64,
     },
     /// A client reconnects the watchers of a stream that has ended with its member.
     MoveWatchers(BTreeSet<u64>),
     /// An event of a watch of the v2 API arrives.
     V2Hear {
-        member: u64,
-        notice: Notice,
+        number: u64,
+        event: Option<Arc<v2::Event>>,
     },
     /// It is time to renew a lease.
     Renew {
         lease: i64,
         turn: u64,
     },
-    /// A lease request is tried, answered or given up.
-    LeaseCall {
-        call: u64,
-        step: leases::Step,
+    KeepAliveTimeOut {
+        number: u64,
     },
     /// The turn of a client that holds a lease from before the restore.
     FormerClient {
@@ -122,6 +119,8 @@ pub(super) enum What {
         lease: i64,
     },
     // Events of the whole simulation.
+    /// A connection between members breaks, whose packets were lost.
+    Silence(Question),
     BucketArrival(Box<archive::Arrival>),
     ShowBucket,
     OperatorPoll,
@@ -162,14 +161,13 @@ impl What {
             What::Tick | What::Stage(Stage::Consensus) => Part::Consensus,
             What::Stage(Stage::Log) | What::Fsync | What::FinishLog => Part::Log,
             What::Stage(Stage::Apply) => Part::Apply,
-            What::Stage(Stage::Backend | Stage::Compaction) | What::StoreCommitDue | What::Job(_) => Part::Store,
+            What::Stage(Stage::Backend | Stage::Compaction) | What::StoreCommitDue => Part::Store,
             What::Stage(Stage::Watch | Stage::Lease) | What::Beat | What::WatchTaken { .. } => Part::Watch,
             What::Hear { .. } | What::V2Hear { .. } | What::Renew { .. } => Part::Watch,
-            What::LeaseCall { .. } | What::LockCall(_) => Part::Watch,
             What::Arrive(..) | What::TransferEnds(_) | What::PartOfSnapshot(_) | What::SnapshotSent { .. } => {
                 Part::Network
             }
-            What::Ask { .. } | What::Play { .. } | What::TimeOut { .. } | What::Look { .. } => Part::Clients,
+            What::Ask { .. } | What::Play { .. } | What::TimeOut { .. } => Part::Clients,
             _ => Part::Faults,
         }
     }

@@ -1,6 +1,5 @@
 //! A neighbour that sends many writes at once, to one member after the other. Now and then it deletes all its keys.
 
-use lockstep_core::member::auth::Identity;
 use lockstep_core::mvcc::read::prefix_end;
 use lockstep_proto::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest};
 use lockstep_proto::locksteppb::{Tenant, TenantChange};
@@ -8,11 +7,14 @@ use lockstep_proto::locksteppb::{Tenant, TenantChange};
 use super::events::What;
 use super::site::Site;
 use crate::check::fairness::FLOOD_PREFIX as PREFIX;
-use crate::member;
+use crate::grpc;
+use crate::member::{Caller, Origin};
 use crate::scripted_cluster::put;
 
 const ROUND_US: u64 = 1_000_000;
 const DELETES_EVERY: u64 = 4;
+/// More than a round has.
+const MOST_WRITES: u64 = 1 << 32;
 const TENANT: &str = "neighbour";
 /// No other client has this number.
 const CLIENT: u64 = u64::MAX;
@@ -30,7 +32,7 @@ pub(super) fn flood(site: &mut Site, round: u64) {
     plan_flood(site, round + 1);
     let among: Vec<u64> = site.endpoints().into_iter().filter(|id| site.is_up(*id)).collect();
     let Some(&id) = among.iter().cycle().nth(round as usize) else { return };
-    let requests = if site.knobs.tenant_keys > 0 && !site.machines[&id].member.has_tenant(TENANT) {
+    let requests = if site.knobs.tenant_keys > 0 && site.machines[&id].member.tenants().named(TENANT).is_err() {
         let (name, prefixes) = (TENANT.to_owned(), vec![PREFIX.into()]);
         let tenant = Some(Tenant { name, prefixes, max_keys: site.knobs.tenant_keys, weight: 2, ..Tenant::default() });
         let tenant_change = Some(Box::new(TenantChange { tenant, ..Default::default() }));
@@ -42,13 +44,16 @@ pub(super) fn flood(site: &mut Site, round: u64) {
         (0..site.knobs.flood_writes).map(|nth| put(&format!("{PREFIX}{round}.{nth}"), "1")).collect()
     };
     site.say(&format!("the neighbour sends {} writes to {id:x}", requests.len()));
-    let (now, expires) = (site.clock_of(id), site.expires_at(id));
-    for (nth, request) in (0..).zip(requests) {
-        let request = InternalRaftRequest { header: Some(member::header(0, Identity::MEMBER)), ..request };
-        let proposed = site.machine(id).member.propose_in_turn(CLIENT, request, now, expires);
-        if let Some(proposed) = proposed.filter(|_| nth < site.knobs.flood_gives_up) {
-            site.machine(id).member.give_up(proposed);
-        }
+    let caller = Caller { client: CLIENT, certificate: Some("root".to_owned()), ..Caller::default() };
+    for (number, request) in (round * MOST_WRITES..).zip(requests) {
+        let (path, message) = grpc::call(&request);
+        site.at_server(id, |server| server.call(Origin::Flood(number), &caller, path, message));
     }
-    site.wake(id);
+}
+
+/// The neighbour gives some writes up as soon as they have reached their service.
+pub(super) fn arrived(site: &mut Site, member: u64, number: u64) {
+    if number % MOST_WRITES < site.knobs.flood_gives_up {
+        site.at_server(member, |server| server.hang_up(Origin::Flood(number)));
+    }
 }

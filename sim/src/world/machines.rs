@@ -9,13 +9,13 @@ use lockstep_core::member::raft::{Input, Reason, Role, Yielded};
 use lockstep_core::member::relay::{Effect, Envelope};
 use lockstep_core::mvcc::read::{Read, Revision};
 use lockstep_core::mvcc::{Row, View};
-use lockstep_core::ports::clock::Instant;
 use lockstep_proto::raftpb::{Message, MessageType};
 use prost::Message as _;
 
 use super::events::{Class, Happening, What};
 use super::fleet::Deed;
 use super::process::{self, OPERATOR_US, REFUSED};
+use super::questions::Question;
 use super::site::{Failure, Phase, Site};
 use super::{Simulation, audit, drawing, relays, transport, v2};
 use crate::check::Seen;
@@ -60,7 +60,7 @@ impl Simulation {
             What::Tick => {
                 machine.member.input(Input::Tick);
                 machine.member.set_clock(machine.clock.now(now_us));
-                machine.member.tick_turns();
+
                 let period_us = machine.clock.tick_us(self.site.knobs.heartbeat_ms * 1_000);
                 let effects = machine.member.tick_relay();
                 self.site.after(period_us, id, boot, What::Tick);
@@ -129,33 +129,25 @@ impl Simulation {
                 let now = machine.clock.now(now_us);
                 machine.member.set_clock(now);
                 let events = machine.member.beat();
-                if !self.site.keepers_rest() {
-                    self.site.machine(id).member.v2_expire();
-                }
                 self.site.after(period_us, id, boot, What::Beat);
-                self.watches.check_leader(&mut self.site, &mut self.clients, id)?;
+                self.watches.divert(&mut self.site, &mut self.clients, id)?;
                 events
             }
-            What::WatchTaken { stream, charge } => {
-                machine.member.set_clock(machine.clock.now(now_us));
-                if !self.watches.takes(stream, charge) {
-                    return Ok(());
-                }
-                self.site.machine(id).member.watch_taken(stream, charge)
+            What::Release { task } => {
+                self.site.at_server(id, |server| server.hold(task, false));
+                return Ok(());
+            }
+            What::PeerAsks(Question { asker, parcel, answer }) => {
+                self.site.at_server(id, |server| server.answer_peer(asker, parcel, answer));
+                return Ok(());
+            }
+            What::PeerAnswers(Question { parcel, answer, .. }) => {
+                let _ = answer.send(parcel);
+                Vec::new()
             }
             What::Guard(step) => {
                 self.guard_step(id, step);
                 self.site.machine(id).member.take_events()
-            }
-            What::LeaseCall { call, step } => {
-                return self.lease_calls.call_step(&mut self.site, &mut self.clients, call, step);
-            }
-            What::LockCall(step) => {
-                return self.lock_calls.lock_step(&mut self.site, &mut self.clients, &mut self.watches, id, step);
-            }
-            What::Job(step) => {
-                self.jobs.job_step(&mut self.site, id, step);
-                return Ok(());
             }
             What::Archive(step) => {
                 self.archives.archive_step(&mut self.site, id, step);
@@ -165,7 +157,7 @@ impl Simulation {
                 self.do_chore(id, chore);
                 self.site.machine(id).member.take_events()
             }
-            What::Stage(stage) => return self.work(id, stage).and_then(|()| self.serve_held(id)),
+            What::Stage(stage) => return self.work(id, stage),
             What::Fsync => {
                 machine.due[Stage::Log as usize] = false;
                 let events = machine.member.sync();
@@ -220,7 +212,7 @@ impl Simulation {
                 let way = via.map_or("directly".to_owned(), |via| format!("through {:x}", self.site.home_of(via)));
                 self.site.say(&format!("{id:x} sends to {:x} {way}", self.site.home_of(peer)));
                 self.site.machine(id).member.input(Input::Unreachable(peer));
-                self.lease_calls.rerouted(&mut self.site, id, peer);
+                self.site.at_server(id, |server| server.set_detour(peer, via));
             }
         }
         None
@@ -251,7 +243,6 @@ impl Simulation {
                     }
                     self.site.show(&Seen::Stepped { status: &status, voters: &voters })?;
                     drawing::draw_role(&mut self.site, id, status);
-                    self.lease_calls.leader_known(&mut self.site, id, status.leader);
                 }
                 events
             }
@@ -302,18 +293,15 @@ impl Simulation {
                 Vec::new()
             }
             Stage::Watch => {
-                let waiting = machine.member.queues().published as u64;
+                let waiting = machine.member.queues().serving as u64;
                 let point = Point::LeaveWatch { member: id, number: machine.works[stage as usize] };
                 let permille = self.site.knobs.late_stage_permille;
                 let left = self.site.choices.choose(point, |random| {
                     if waiting > 0 && random.permille(permille) { random.between(1, waiting) } else { 0 }
                 });
-                self.site.machine(id).member.watch_work(waiting.saturating_sub(left) as usize)
+                self.site.machine(id).member.run_tasks(true, left as usize)
             }
-            Stage::Lease => {
-                let expires = Instant(now.0 + self.site.knobs.request_timeout_ms);
-                self.site.machine(id).member.lease_work(expires)
-            }
+            Stage::Lease => machine.member.run_tasks(false, 0),
         };
         self.happened(id, events)?;
         self.site.wake(id);
@@ -354,11 +342,7 @@ impl Simulation {
                     self.site.tell(id, Fact::ReadIndex { reads: &reads, index });
                     self.site.trace.line(now_us, format_args!("{id:x} ReadIndex {} reads Index:{index}", reads.len()));
                 }
-                Event::ReadView { read, view, led } => {
-                    if !self.lease_calls.confirmed_for(&mut self.site, id, read, led) {
-                        self.view_for(id, read, view)?;
-                    }
-                }
+                Event::ReadView { read, .. } => self.repairs.request_ended(&mut self.site, id, read, true),
                 Event::Published(view) => {
                     self.made(&view)?;
                     self.times.publish(&self.site, id, &view);
@@ -366,10 +350,7 @@ impl Simulation {
                     self.archives.archive_published(&mut self.site, id, &view);
                     self.site.show(&Seen::Published { member: id, view: &view })?;
                 }
-                Event::Watch(told) => self.watches.watch_told(&mut self.site, id, told),
-                Event::UsersChanged => self.watches.check_watch_rights(&mut self.site, &mut self.clients, id),
-                Event::LeaseChanged => self.lease_calls.lease_news(&mut self.site, id),
-                Event::V2(notice) => self.v2_watches.v2_noticed(&mut self.site, id, notice),
+                Event::Server(report) => self.reported(id, report)?,
                 Event::SnapshotEnded { sender, ok } => {
                     let sender = self.site.home_of(sender);
                     self.site.trace.line(now_us, format_args!("{id:x} snapshot of {sender:x} {}", took(ok)));
@@ -377,7 +358,7 @@ impl Simulation {
                 }
                 Event::Installed(index) => {
                     self.site.tell(id, Fact::Installed);
-                    self.lock_calls.skip_lock_entries(&mut self.site, id);
+
                     self.site.machine(id).stored = index;
                     self.site.trace.line(now_us, format_args!("{id:x} Installed:{index}"));
                     v2::show_v2_tree(&mut self.site, id)?;
@@ -396,17 +377,13 @@ impl Simulation {
                     self.site.show(&Seen::Alarms { member: id, index, raised: &raised })?;
                 }
                 Event::Reply { request, result } => {
-                    self.reply(id, request, &result)?;
+                    self.site.trace.line(now_us, format_args!("{id:x} replies {}", notation::reply(&result)));
                     self.repairs.request_ended(&mut self.site, id, request, result.is_ok());
                     match &result {
                         Ok(_) => _ = self.guard_applied(id, request),
                         Err(error) => self.request_failed(id, request, error),
                     }
                 }
-                Event::LateReply { request, result } => {
-                    self.lock_calls.attempt_ends(&mut self.site, id, request, &result)
-                }
-                Event::Turn(turn) => self.site.show(&Seen::Turn { member: id, turn: &turn })?,
                 Event::Batch { consistent_index } => {
                     self.site.trace.line(now_us, format_args!("{id:x} Batch up to {consistent_index}"));
                 }

@@ -4,7 +4,7 @@
 //! The simulation has one thread, and one queue of events that is ordered by `(virtual time, class, sequence)`.
 //! Each stage of a member (consensus, log, apply, backend) runs in events of its own, so that stages interleave
 //! like threads. An fsync takes time, and a crash may happen before the fsync completes, or inside of any disk
-//! operation. A client's read gets its view in one event, and takes the keys from this view in a later event.
+//! operation. Above the stages run the node, the services and the jobs of the real server, whose tasks have events too.
 //!
 //! A run has three phases: safety, liveness (`core` in the code) and rest.
 //!
@@ -36,8 +36,7 @@ mod fleet;
 mod flood;
 mod guard;
 mod health;
-mod jobs;
-mod leases;
+mod keep_alives;
 mod locks;
 mod machines;
 mod naming;
@@ -45,10 +44,12 @@ mod operator;
 mod peers;
 mod plot;
 mod process;
+mod questions;
 mod reconfigure;
 mod relays;
 mod repair;
 mod replicas;
+mod reports;
 mod restored;
 mod salvage;
 mod schedule;
@@ -77,8 +78,7 @@ pub(crate) use self::episode::{OPERATORS, SUBJECTS, Subject};
 use self::events::{Happening, What};
 use self::fleet::Fleet;
 use self::health::Monitor;
-use self::jobs::Jobs;
-use self::leases::LeaseCalls;
+use self::keep_alives::KeepAlives;
 use self::locks::LockCalls;
 use self::naming::Naming;
 use self::repair::Repairs;
@@ -161,9 +161,9 @@ pub(crate) struct Simulation {
     clients: Clients,
     watches: Watches,
     v2_watches: V2Watches,
-    lease_calls: LeaseCalls,
+    keep_alives: KeepAlives,
     lock_calls: LockCalls,
-    jobs: Jobs,
+
     archives: Archives,
     repairs: Repairs,
     times: Times,
@@ -265,7 +265,7 @@ impl Simulation {
             out: BTreeMap::new(),
             arrows: BTreeMap::new(),
             deferred: BTreeMap::new(),
-            unhandled: Vec::new(),
+            delayed: 0,
             forwarded: 0,
             knobs,
         };
@@ -277,9 +277,9 @@ impl Simulation {
             clients: Clients::new(&site.knobs, seed, plugins.kinds.workloads),
             watches: Watches::default(),
             v2_watches: V2Watches::default(),
-            lease_calls: LeaseCalls::default(),
+            keep_alives: KeepAlives::default(),
             lock_calls: LockCalls::default(),
-            jobs: Jobs::default(),
+
             archives: Archives::default(),
             repairs: Repairs::default(),
             times: Times::default(),
@@ -322,11 +322,6 @@ impl Simulation {
         let member = happening.member;
         self.guarded(|world| {
             world.happen(happening)?;
-            while !world.site.unhandled.is_empty() {
-                for (id, event) in std::mem::take(&mut world.site.unhandled) {
-                    world.happened(id, vec![event])?;
-                }
-            }
             if let Some(fleet) = &mut world.fleet {
                 return fleet.verdict(&mut world.site);
             }
@@ -453,13 +448,14 @@ impl Simulation {
             What::Ask { client } => self.ask(client)?,
             What::Play { client, member, operation } => self.play(client, member, operation)?,
             What::TimeOut { client, number } => clients.time_out(site, client, number)?,
-            What::Look { client, number, view } => clients.look(site, client, number, &view)?,
-            What::Hear { stream, response } => self.watches.hear(site, clients, stream, response)?,
+            What::Hear { stream, response } => self.watches.hear(site, clients, stream, &response)?,
+            What::WatchTaken { stream } => self.watches.read_on(site, stream),
             What::MoveWatchers(names) => self.watches.move_watchers(site, clients, names)?,
-            What::V2Hear { member, notice } => self.v2_watches.v2_hear(site, member, &notice)?,
-            What::Renew { lease, turn } => self.lease_calls.renew_due(site, &clients.go, lease, turn)?,
-            What::LeaseCall { call, step } => self.lease_calls.call_step(site, clients, call, step)?,
-            What::FormerClient { turn, lease } => restored::former_client(site, &mut self.lease_calls, turn, lease)?,
+            What::V2Hear { number, event } => self.v2_watches.v2_hear(site, number, event.as_deref())?,
+            What::Renew { lease, turn } => self.keep_alives.renew_due(site, clients, lease, turn)?,
+            What::KeepAliveTimeOut { number } => self.keep_alives.time_out(site, number),
+            What::Silence(question) => drop(question),
+            What::FormerClient { turn, lease } => restored::former_client(site, &mut self.keep_alives, turn, lease)?,
             What::BucketArrival(arrival) => self.archives.bucket_arrival(site, *arrival)?,
             What::ShowBucket => self.archives.show_bucket(site)?,
             What::OperatorPoll => operator::operator_poll(site)?,

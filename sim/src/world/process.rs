@@ -140,7 +140,7 @@ impl Simulation {
         self.site.note(shown);
         self.clients.drop_client_connections(&mut self.site, id);
         self.watches.drop_watch_streams(&mut self.site, &mut self.clients, id);
-        self.lease_calls.drop_lease_calls(&mut self.site, id);
+        self.keep_alives.drop_streams(&mut self.site, id);
         self.lock_calls.drop_lock_calls(&mut self.site, &mut self.clients, id);
         self.v2_watches.drop_v2_watches(id);
     }

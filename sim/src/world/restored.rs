@@ -7,9 +7,10 @@
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest};
 
 use super::events::What;
-use super::leases::LeaseCalls;
+use super::keep_alives::KeepAlives;
 use super::site::{Failure, Site};
 use crate::check::Seen;
+use crate::member::Caller;
 use crate::restored;
 
 /// The time from one turn of the former clients to the next.
@@ -41,7 +42,7 @@ pub(super) fn restore(site: &mut Site) -> Result<(), Failure> {
 /// A new client asks a member for a lease. Then a former client renews or revokes `lease` there.
 pub(super) fn former_client(
     site: &mut Site,
-    lease_calls: &mut LeaseCalls,
+    keep_alives: &mut KeepAlives,
     turn: u64,
     lease: i64,
 ) -> Result<(), Failure> {
@@ -63,5 +64,5 @@ pub(super) fn former_client(
         site.say(&format!("former client revokes lease {lease} at {member:x}"));
         return Ok(());
     }
-    lease_calls.new_call(site, lease, member, None)
+    keep_alives.renew(site, &Caller { certificate: Some("root".to_owned()), ..Caller::default() }, lease, member)
 }

@@ -22,9 +22,10 @@ use crate::facts::Fact;
 use crate::knobs::Knobs;
 use crate::limits::Met;
 use crate::machine::{Machine, Place};
-use crate::member::Event;
+use crate::member::server::SimServer;
 use crate::network::Network;
 use crate::profiler::{self, Part};
+use crate::random::Random;
 use crate::report::Verdict;
 use crate::timeline::Timeline;
 use crate::trace::Trace;
@@ -69,8 +70,8 @@ pub(super) struct Site {
     pub arrows: BTreeMap<(u64, u64, u64), usize>,
     /// For each paused member, the events that wait for it, with the paused boot and the boot that they are for.
     pub deferred: BTreeMap<u64, Vec<(u64, u64, What)>>,
-    /// Events of members that an actor has met, but that are not for it. The world handles them after that actor.
-    pub unhandled: Vec<(u64, Event)>,
+    /// Counts the tasks that [`Site::delay`] may hold.
+    pub delayed: u64,
     /// Counts the requests between members, and their answers.
     pub forwarded: u64,
 }
@@ -210,7 +211,7 @@ impl Site {
         self.now_us > self.end_us - rest_us + rest_us / REST_PARTS
     }
 
-    /// Whether the lease keepers of the members have stopped, which happens some time after the clients have
+    /// Whether the lease keepers and jobs of the members have stopped, which happens some time after the clients have
     /// stopped. Otherwise the keepers could propose lease checkpoints until the end of the run.
     pub(super) fn keepers_rest(&self) -> bool {
         !self.is_operated() && self.now_us > self.end_us - self.knobs.rest_ms * 1_000 / (2 * REST_PARTS)
@@ -314,8 +315,8 @@ impl Site {
             (Stage::Apply, queues.apply > 0),
             (Stage::Backend, queues.batches > 0 || copies),
             (Stage::Compaction, queues.compaction || queues.jobs > 0),
-            (Stage::Watch, queues.watch),
-            (Stage::Lease, queues.lease && !keepers_rest),
+            (Stage::Watch, queues.serving > 0),
+            (Stage::Lease, queues.background > 0 && !keepers_rest),
         ] {
             let machine = self.machines.get_mut(&id).expect("a member of this world");
             if !has_work || machine.due[stage as usize] {
@@ -334,6 +335,32 @@ impl Site {
                 };
             self.after(constant_us + late_us, id, boot, What::Stage(stage));
         }
+    }
+
+    /// Acts on the server of this member, if it runs.
+    pub(super) fn at_server(&mut self, id: u64, act: impl FnOnce(&mut SimServer)) {
+        if let Some(server) = self.machine(id).member.server() {
+            act(server);
+        }
+        self.wake(id);
+    }
+
+    /// Keeps a task of this member from running for a time.
+    pub(super) fn hold(&mut self, id: u64, task: u64, for_us: u64) {
+        if for_us > 0 {
+            self.at_server(id, |server| server.hold(task, true));
+            self.after(for_us, id, self.boot_of(id), What::Release { task });
+        }
+    }
+
+    /// Holds the task at random, in runs with `call_late_most_ms`.
+    pub(super) fn delay(&mut self, id: u64, task: u64) {
+        const LATE_PERMILLE: u64 = 400;
+        self.delayed += 1;
+        let most_us = if self.clients_rest() { 0 } else { self.knobs.call_late_most_ms * 1_000 };
+        let draw = |random: &mut Random| if most_us > 0 { random.delay_us(LATE_PERMILLE, most_us) } else { 0 };
+        let late_us = self.choices.choose(Point::Call { number: self.delayed }, draw);
+        self.hold(id, task, late_us);
     }
 
     pub(super) fn must_stay_down(&self, id: u64) -> bool {

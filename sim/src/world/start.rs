@@ -206,7 +206,7 @@ impl Simulation {
             self.site.show(&Seen::Booted { member: at, first, log: &log, hard_state, view: &view })?;
             v2::show_v2_tree(&mut self.site, at)?;
             self.times.boot(&self.site, at);
-            self.jobs.start_jobs(&mut self.site, at);
+            self.site.tell(at, Fact::Quota(self.site.machines[&at].member.setup().quota_bytes));
             self.archives.start_archiver(&mut self.site, at);
         }
         self.start_chores(at);

@@ -2,132 +2,96 @@
 
 use std::collections::BTreeMap;
 
-use lockstep_core::member::apply::v2::Question;
+use lockstep_core::member::apply::Response;
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::v2::Notice;
-use lockstep_core::ports::clock::Instant;
-use lockstep_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
+use lockstep_core::member::v2::{Code, Event};
 
-use super::clients::{Clients, refused};
+use super::clients::Clients;
 use super::events::What;
 use super::site::{Failure, Site};
 use crate::check::{Seen, V2Heard};
-use crate::clock::unix_ns;
 use crate::history::Outcome;
+use crate::member::{Origin, Told};
 use crate::ops::OpAnswer;
 use crate::ops::v2::{Method, V2Op, WAITS, event_text, listing};
 
-/// The watches, by the member and the id of the watcher at this member.
+/// The watches, by the numbers of the operations that have begun them.
 #[derive(Default)]
-pub(super) struct V2Watches {
-    open: BTreeMap<(u64, u64), V2Watch>,
-}
+pub(super) struct V2Watches(BTreeMap<u64, V2Watch>);
 
 struct V2Watch {
     client: u64,
-    /// The number of the operation that has begun the watch.
-    number: u64,
-    path: Vec<u8>,
-    /// The client knows that the watch has begun.
-    has_begun: bool,
+    member: u64,
 }
 
 impl V2Watches {
     pub(super) fn ask_v2(
         &mut self,
         site: &mut Site,
-        clients: &mut Clients,
+        clients: &Clients,
         (client, number): (u64, u64),
         member: u64,
         ask: &V2Op,
-        timeout_ms: u64,
     ) -> Result<(), Failure> {
-        if ask.method == Method::Wait {
-            self.leave_v2_watch(site, client)?;
+        for (number, watch) in self.0.extract_if(.., |_, watch| ask.method == Method::Wait && watch.client == client) {
+            site.at_server(watch.member, |server| server.hang_up(Origin::Operation(number)));
+            site.show(&Seen::V2Watch { number, event: V2Heard::Left })?;
         }
-        let now = site.clock_of(member);
-        let machine = site.machine(member);
-        let expires = Instant(now.0 + timeout_ms);
-        let (at, path) = (&mut machine.member, ask.path().into_bytes());
-        let has_space = || !at.alarms().iter().any(|alarm| alarm.alarm == AlarmType::Nospace as i32);
-        let asked = match ask.method {
-            Method::Get if ask.quorum => at.read(expires),
-            Method::Get => at.v2_ask(|_| Question::Get { path }),
-            Method::Wait => {
-                let asked = at.v2_ask(|id| Question::Watch(ask.watch(id)));
-                let watch = V2Watch { client, number, path, has_begun: false };
-                self.open.insert((member, asked.expect("it runs")), watch);
-                asked
-            }
-            // The tree refuses nothing for lack of space, but a member does not propose such a request.
-            Method::Put | Method::Post if !has_space() => {
-                return clients.answered(site, client, refused(EtcdError::NoSpace));
-            }
-            Method::Put | Method::Post | Method::Delete => {
-                let v2 = Some(Box::new(ask.request(unix_ns(now))));
-                let asked = at.propose_as_member(InternalRaftRequest { v2, ..Default::default() }, expires);
-                site.show(&Seen::Proposed { number, request: asked.expect("it runs") })?;
-                asked
-            }
-        };
-        clients.expect_answer(client, member, asked.expect("it runs"));
-        site.wake(member);
+        site.at_server(member, |server| {
+            server.call_v2(Origin::Operation(number), &clients.caller(client), ask.clone())
+        });
         Ok(())
     }
 
-    /// A member has answered a request. If the request was for a watch, the watch has begun, or is over already.
-    pub(super) fn v2_watch_answered(&mut self, member: u64, watcher: u64, outcome: &Outcome) {
-        let Some(watch) = self.open.get_mut(&(member, watcher)) else { return };
-        watch.has_begun = match outcome {
-            Outcome::Answer { answer: OpAnswer::V2(answer), .. } => answer.result.as_deref() == Ok(WAITS),
-            _ => false,
+    pub(super) fn told(
+        &mut self,
+        site: &mut Site,
+        clients: &mut Clients,
+        number: u64,
+        told: Told,
+    ) -> Result<(), Failure> {
+        let answer = match told {
+            Told::V2Answer(answer) => answer,
+            Told::V2Event(event) => {
+                site.after(site.knobs.delay_us, 0, 0, What::V2Hear { number, event });
+                return Ok(());
+            }
+            _ => unreachable!("no answer of the v2 API"),
         };
-        if !watch.has_begun {
-            self.open.remove(&(member, watcher));
+        let Some(client) = clients.client_of(number) else { return Ok(()) };
+        let (member, operation) = clients.operation_of(client);
+        let of_cluster = answer.as_ref().err().filter(|error| error.code == Code::RaftInternal);
+        let outcome = match of_cluster.map(|error| String::from_utf8_lossy(&error.cause).into_owned()) {
+            Some(why) => match EtcdError::from_message(&why) {
+                Some(error) => operation.outcome(&Err(error)),
+                None => Outcome::Refused { error: why },
+            },
+            None => operation.outcome(&Ok(Response::V2(Box::new(answer)))),
+        };
+        if matches!(&outcome, Outcome::Answer { answer: OpAnswer::V2(answer), .. } if answer.result.as_deref() == Ok(WAITS))
+        {
+            self.0.insert(number, V2Watch { client, member });
+        } else {
+            site.at_server(member, |server| server.hang_up(Origin::Operation(number)));
         }
-    }
-
-    /// A member sends an event to a watcher.
-    pub(super) fn v2_noticed(&mut self, site: &mut Site, member: u64, notice: Notice) {
-        if self.open.contains_key(&(member, notice.watcher)) {
-            site.after(site.knobs.delay_us, 0, 0, What::V2Hear { member, notice });
-        }
+        clients.answered(site, client, outcome)
     }
 
     /// An event has arrived at its client.
-    pub(super) fn v2_hear(&mut self, site: &mut Site, member: u64, notice: &Notice) -> Result<(), Failure> {
-        let place = (member, notice.watcher);
-        let Some(V2Watch { client, number, .. }) = self.open.get(&place).filter(|watch| watch.has_begun) else {
-            return Ok(());
-        };
-        let (client, number, text) = (*client, *number, notice.event.as_ref().map(|event| event_text(event)));
+    pub(super) fn v2_hear(&mut self, site: &mut Site, number: u64, event: Option<&Event>) -> Result<(), Failure> {
+        let Some(&V2Watch { client, .. }) = self.0.get(&number) else { return Ok(()) };
+        let text = event.map(event_text);
         let event = text.as_deref().map_or(V2Heard::Lost, V2Heard::Event);
         site.trace.line(site.now_us, format_args!("client {client} hears of #{number}: {event:?}"));
-        if notice.event.is_none() {
-            self.open.remove(&place);
+        if text.is_none() {
+            self.0.remove(&number);
         }
         site.show(&Seen::V2Watch { number, event })
     }
 
-    fn leave_v2_watch(&mut self, site: &mut Site, client: u64) -> Result<(), Failure> {
-        let own = self.open.extract_if(.., |_, watch| watch.client == client).next();
-        let Some(((member, watcher), watch)) = own else { return Ok(()) };
-        site.machine(member).member.v2_unwatch(watcher, watch.path);
-        site.wake(member);
-        site.show(&Seen::V2Watch { number: watch.number, event: V2Heard::Left })
-    }
-
     /// The process of this member has ended, and the connections of its clients with it.
     pub(super) fn drop_v2_watches(&mut self, member: u64) {
-        self.open.retain(|(at, _), _| *at != member);
-    }
-}
-
-/// The member of a quorum read has all changes that were complete before, so it can look into its tree.
-pub(super) fn look_at_v2(site: &mut Site, clients: &mut Clients, client: u64, member: u64, ask: &V2Op) {
-    let path = ask.path().into_bytes();
-    if let Some(asked) = site.machine(member).member.v2_ask(|_| Question::Get { path }) {
-        clients.expect_answer(client, member, asked);
+        self.0.retain(|_, watch| watch.member != member);
     }
 }
 

@@ -5,27 +5,30 @@
 //! A client keeps the same state for a watcher as client libraries do: the revision to resume from, and the fragments
 //! of an incomplete response. Each complete response is shown to the checkers once.
 
+use std::collections::VecDeque;
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep_core::member::auth::{Identity, WatchedKeys};
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::member::leaderless::{Leadership, StreamTimer};
-use lockstep_core::member::watch::{Response, What as Sent};
+use lockstep_core::member::membership::replica;
+use lockstep_core::member::ops::revision_of;
 use lockstep_core::mvcc::read::Read;
-use lockstep_core::ports::clock::Instant;
 use lockstep_core::sometimes;
+use lockstep_proto::etcdserverpb::WatchResponse;
 use lockstep_proto::mvccpb::Event;
 
 use super::clients::Clients;
 use super::events::What;
-use super::locks;
+
 use super::site::{Failure, Site};
 use crate::check::{Seen, WatchEvent};
 use crate::choices::Point;
+use crate::facts::Fact;
+use crate::grpc;
 use crate::history::Outcome;
+use crate::member::{Origin, Told};
 use crate::ops::OpAnswer;
+use crate::ops::watch::Heard;
 use crate::ops::watch::{WatchOp, WatchSpec, cancel, progress};
-use crate::{member, watch_driver};
 
 /// How often (permille) a response is late, and by how much at most.
 const LATE_PERMILLE: u64 = 20;
@@ -39,29 +42,21 @@ pub(super) struct Watches {
     watchers: BTreeMap<u64, Watcher>,
     /// Whether all clients read responses as soon as they arrive, as in the rest phase.
     all_are_quick: bool,
-    /// For each running member.
-    timers: BTreeMap<u64, StreamTimer>,
 }
 
 #[derive(Default)]
 struct Stream {
     client: u64,
-    /// The user of the stream, as the member has identified it.
-    by: Identity<'static>,
-    rights: WatchedKeys,
     member: u64,
-    boot: u64,
-    /// By the member's clock.
-    opened: Instant,
     watchers: BTreeSet<u64>,
+    /// The watchers whose creation has no answer yet.
+    creating: VecDeque<u64>,
     slow_us: u64,
     sent: u64,
     /// When the newest response arrives at the client. Later responses do not arrive before this time.
     arrives_us: u64,
     /// When the client has read all responses that have arrived.
     taken_us: u64,
-    /// The size of the responses that have arrived and are not read yet.
-    untaken: usize,
     /// For each unanswered progress request: the newest revision of the member at the time of the request.
     wants: Vec<i64>,
 }
@@ -109,8 +104,7 @@ impl Watches {
                 Some(stream) => stream,
                 None => self.open_stream(site, clients, client, member),
             };
-            self.create_on(site, clients, stream, *watcher)?;
-            self.close_unused(site, stream);
+            self.create_on(site, stream, *watcher)?;
             return clients.answered(site, client, sent);
         }
         let Some(watcher) = self.watchers.get(&name).filter(|watcher| watcher.client == client) else {
@@ -151,38 +145,22 @@ impl Watches {
         names: BTreeSet<u64>,
     ) -> Result<(), Failure> {
         let stream = self.open_stream(site, clients, client, member);
-        names.into_iter().try_for_each(|name| self.create_on(site, clients, stream, name))?;
-        self.close_unused(site, stream);
-        Ok(())
+        names.into_iter().try_for_each(|name| self.create_on(site, stream, name))
     }
 
     fn open_stream(&mut self, site: &mut Site, clients: &mut Clients, client: u64, member: u64) -> u64 {
         self.opened += 1;
-        let (stream, boot) = (self.opened, site.boot_of(member));
-        let by = clients.identify(site, client, member);
-        self.streams
-            .insert(stream, Stream { client, by, member, boot, opened: site.clock_of(member), ..Stream::default() });
+        let stream = self.opened;
+        self.streams.insert(stream, Stream { client, member, ..Stream::default() });
         site.trace.line(site.now_us, format_args!("client {client} opens stream {stream} at {member:x}"));
-        self.at_member(site, member, |at| at.open_watch(stream));
+        site.at_server(member, |server| server.open(Origin::WatchStream(stream), &clients.caller(client), grpc::WATCH));
         stream
     }
 
-    /// Creates a watcher on a stream. If its user may not watch the keys, the watcher is removed instead.
-    fn create_on(&mut self, site: &mut Site, clients: &mut Clients, stream: u64, name: u64) -> Result<(), Failure> {
+    fn create_on(&mut self, site: &mut Site, stream: u64, name: u64) -> Result<(), Failure> {
         let Some(watcher) = self.watchers.get_mut(&name) else { return Ok(()) };
         let known = self.streams.get_mut(&stream).expect("it was just found");
-        let auth = site.machines[&known.member].member.auth();
-        let request = watcher.spec.request(name, watcher.next);
-        // A real member refuses the watcher in an answer of its own, which the stream's rights would have to wait for.
-        if let Err(error) = WatchedKeys::default().permit(&auth, known.by, &request) {
-            let client = known.client;
-            site.trace
-                .line(site.now_us, format_args!("stream {stream} watcher {name} is refused: {}", error.message()));
-            self.watchers.remove(&name);
-            clients.watcher_denied(site, client, name);
-            return Ok(());
-        }
-        known.rights.permit(&auth, known.by, &request).expect("it was just permitted");
+        known.creating.push_back(name);
         known.watchers.insert(name);
         known.slow_us = known.slow_us.max(watcher.slow_us);
         sometimes!(watcher.member != known.member, "watcher resumed at another member");
@@ -197,22 +175,15 @@ impl Watches {
         for newest in wants {
             site.show(&Seen::Watch { watcher: name, member, event: WatchEvent::Wants { newest } })?;
         }
+        let known = &self.streams[&stream];
+        known.watchers.iter().filter(|_| known.slow_us > 0).for_each(|name| site.tell(member, Fact::SlowReader(*name)));
         self.request_on(site, stream, spec.request(name, from));
         Ok(())
     }
 
     fn request_on(&mut self, site: &mut Site, stream: u64, request: lockstep_proto::etcdserverpb::WatchRequest) {
         let member = self.streams[&stream].member;
-        self.at_member(site, member, |at| at.watch_request(stream, request))
-    }
-
-    /// Users or roles have changed at this member. A stream ends if its user may no longer watch all of its keys.
-    pub(super) fn check_watch_rights(&mut self, site: &mut Site, clients: &mut Clients, member: u64) {
-        let auth = site.machines[&member].member.auth();
-        for (stream, client) in self.streams_at(member, |stream| stream.rights.check(&auth, stream.by).is_err()) {
-            sometimes!("watch stream ended because its user lost a right");
-            self.close_stream(site, stream).into_iter().for_each(|name| clients.watcher_broke(site, client, name));
-        }
+        site.at_server(member, |server| server.send(Origin::WatchStream(stream), &request));
     }
 
     fn close_unused(&mut self, site: &mut Site, stream: u64) {
@@ -225,7 +196,7 @@ impl Watches {
     fn close_stream(&mut self, site: &mut Site, stream: u64) -> BTreeSet<u64> {
         let member = self.streams[&stream].member;
         let watchers = self.drop_stream(site, stream, "left");
-        self.at_member(site, member, |at| at.close_watch(stream));
+        site.at_server(member, |server| server.hang_up(Origin::WatchStream(stream)));
         watchers
     }
 
@@ -248,7 +219,6 @@ impl Watches {
 
     /// The process of this member has ended, so its watch streams end too.
     pub(super) fn drop_watch_streams(&mut self, site: &mut Site, clients: &mut Clients, member: u64) {
-        self.timers.remove(&member);
         for (stream, client) in self.streams_at(member, |_| true) {
             let names = self.drop_stream(site, stream, "its member is gone");
             if clients.go.contains(&client) {
@@ -272,105 +242,118 @@ impl Watches {
         let Watcher { client, member: former, .. } = self.watchers[first];
         let serves = |id: &u64| site.is_up(*id) && !site.machines[id].is_guarded && site.machines[id].client_cuts == 0;
         if let Some(member) = site.endpoints().into_iter().filter(serves).min_by_key(|id| (*id <= former, *id)) {
-            if site.machine(member).member.leadership() != Leadership::Missing {
-                return self.resume(site, clients, (client, member), names);
-            }
-            end_watchers(site, member, &names, EtcdError::NoLeader)?;
+            return self.resume(site, clients, (client, member), names);
         }
         names.into_iter().for_each(|name| clients.watcher_broke(site, client, name));
         Ok(())
     }
 
-    /// Handles a tick of this member, which may end the streams that require a leader.
-    pub(super) fn check_leader(&mut self, site: &mut Site, clients: &mut Clients, member: u64) -> Result<(), Failure> {
-        let (at, timer) = (&site.machines[&member].member, self.timers.entry(member).or_default());
-        let (standing, election_ms) =
-            (at.standing().unwrap_or_default(), at.election_ticks() * site.knobs.heartbeat_ms);
-        let ending = timer.tick(site.clock_of(member), at.leadership(), &standing, election_ms);
-        // A member that diverts its clients closes their connections.
-        let ends = |stream: &Stream| {
-            ending.is_some_and(|it| it.includes(stream.opened)) || standing.is_behind && standing.diverts_clients
+    /// A member that diverts its clients closes their connections.
+    pub(super) fn divert(&mut self, site: &mut Site, clients: &mut Clients, member: u64) -> Result<(), Failure> {
+        let at = &mut site.machine(member).member;
+        let diverts =
+            at.standing().is_some_and(|it| it.is_behind) && at.server().is_some_and(|it| it.diverts_clients());
+        let streams = self.streams_at(member, |stream| diverts && clients.go.contains(&stream.client));
+        streams.into_iter().try_for_each(|(stream, _)| self.end(site, clients, stream, EtcdError::Stopped.message()))
+    }
+
+    /// The member ends a stream.
+    fn end(&mut self, site: &mut Site, clients: &mut Clients, stream: u64, error: &str) -> Result<(), Failure> {
+        let Stream { client, member, ref watchers, slow_us, sent, .. } = self.streams[&stream];
+        site.say(&format!("{member:x} ends watchers {watchers:?}: {error}"));
+        let machine = &site.machines[&member];
+        match EtcdError::from_message(error) {
+            _ if is_denied(error) => sometimes!("watch stream ended because its user lost a right"),
+            Some(EtcdError::NotSupportedForLearner)
+                if machine.member.membership().is_some_and(|it| replica::lacks_vote(it, member)) => {}
+            Some(_) if slow_us > 0 => {}
+            Some(_) => {
+                // A stream that is refused at once was never open.
+                for event in
+                    (sent == 0).then_some(WatchEvent::Broken).into_iter().chain([WatchEvent::Refused { error }])
+                {
+                    watchers.iter().try_for_each(|&watcher| site.show(&Seen::Watch { watcher, member, event }))?;
+                }
+            }
+            None if machine.may_fail() || error.contains("were compacted") => {}
+            None => {
+                let story = format!("member {member} ends stream {stream}: {error}");
+                return Err(Failure { checker: "watch-streams", place: "canceled although the disk is sound", story });
+            }
+        }
+        self.close_stream(site, stream).into_iter().for_each(|name| clients.watcher_broke(site, client, name));
+        Ok(())
+    }
+
+    /// A member sends on a watch stream. It can send more when the client has read this.
+    pub(super) fn told(
+        &mut self,
+        site: &mut Site,
+        clients: &mut Clients,
+        stream: u64,
+        told: Told,
+    ) -> Result<(), Failure> {
+        let Some(known) = self.streams.get_mut(&stream) else { return Ok(()) };
+        let responses = match told {
+            Told::Messages(responses) => responses,
+            Told::End(status) => return self.end(site, clients, stream, status.message()),
+            _ => unreachable!("no answer on a stream"),
         };
-        for (stream, client) in self.streams_at(member, |stream| ends(stream) && clients.go.contains(&stream.client)) {
-            let error = ending.map_or(EtcdError::Stopped, |ending| ending.error);
-            end_watchers(site, member, &self.streams[&stream].watchers, error)?;
-            self.close_stream(site, stream).into_iter().for_each(|name| clients.watcher_broke(site, client, name));
+        let slow_us = if self.all_are_quick { 0 } else { known.slow_us };
+        for response in responses {
+            known.sent += 1;
+            let point = Point::Hear { stream, number: known.sent };
+            let late_us = site
+                .choices
+                .choose(point, |random| if random.permille(LATE_PERMILLE) { random.below(LATE_MOST_US) } else { 0 });
+            known.arrives_us = known.arrives_us.max(site.now_us + site.knobs.delay_us + late_us);
+            known.taken_us = known.taken_us.max(known.arrives_us) + slow_us;
+            site.after(
+                known.arrives_us - site.now_us,
+                0,
+                0,
+                What::Hear { stream, response: Box::new(grpc::decode(response)) },
+            );
+        }
+        match slow_us {
+            0 => self.read_on(site, stream),
+            _ => site.after(known.taken_us.saturating_sub(site.now_us), 0, 0, What::WatchTaken { stream }),
         }
         Ok(())
     }
 
-    /// A member sends a response on a watch stream.
-    pub(super) fn watch_told(
-        &mut self,
-        site: &mut Site,
-        member: u64,
-        watch_driver::StreamResponse { stream, response }: watch_driver::StreamResponse,
-    ) {
-        let Some(known) = self.streams.get_mut(&stream) else {
-            return locks::lock_heard(site, member, stream, response);
-        };
-        known.rights.follow(&response);
-        known.sent += 1;
-        let point = Point::Hear { stream, number: known.sent };
-        let late_us = site
-            .choices
-            .choose(point, |random| if random.permille(LATE_PERMILLE) { random.below(LATE_MOST_US) } else { 0 });
-        known.arrives_us = known.arrives_us.max(site.now_us + site.knobs.delay_us + late_us);
-        let wait_us = known.arrives_us - site.now_us;
-        site.after(wait_us, 0, 0, What::Hear { stream, response });
-    }
-
-    /// A response has arrived at the client. The member is notified later, when the client has read the response.
+    /// A response has arrived at the client.
     pub(super) fn hear(
         &mut self,
         site: &mut Site,
         clients: &mut Clients,
         stream: u64,
-        mut response: Response,
+        response: &WatchResponse,
     ) -> Result<(), Failure> {
         let Some(known) = self.streams.get_mut(&stream) else { return Ok(()) };
-        if let Err(error) = site.machines[&known.member].member.read_events(&mut response) {
-            let client = known.client;
-            if !site.machines[&known.member].may_fail() {
-                let story = format!("member {} cannot read the events of stream {stream}: {error}", known.member);
-                return Err(Failure { checker: "watch-streams", place: "canceled although the disk is sound", story });
-            }
-            self.close_stream(site, stream).into_iter().for_each(|name| clients.watcher_broke(site, client, name));
-            return Ok(());
-        }
-        known.taken_us = if self.all_are_quick { site.now_us } else { known.taken_us.max(site.now_us) + known.slow_us };
-        known.untaken += response.charge;
-        if response.watch_id == -1 {
-            known.wants.retain(|newest| *newest > response.revision);
-        }
-        let (member, boot, client, taken_us) = (known.member, known.boot, known.client, known.taken_us);
         let names: Vec<u64> = match response.watch_id {
-            -1 => known.watchers.iter().copied().collect(),
+            _ if response.created => known.creating.pop_front().into_iter().collect(),
+            -1 => {
+                known.wants.retain(|newest| *newest > revision_of(&response.header));
+                known.watchers.iter().copied().collect()
+            }
             id => vec![id as u64],
         };
-        site.at_boot(taken_us, member, boot, What::WatchTaken { stream, charge: response.charge });
-        for name in names {
-            self.received(site, clients, client, (member, stream), name, &response)?;
-        }
-        Ok(())
+        let (member, client) = (known.member, known.client);
+        names.into_iter().try_for_each(|name| self.received(site, clients, client, (member, stream), name, response))
     }
 
-    /// The client has read responses of this size. Returns `false` if [`Watches::readers_hurry`] has already counted
-    /// these responses as read, or if the stream has ended.
-    pub(super) fn takes(&mut self, stream: u64, charge: usize) -> bool {
-        let Some(known) = self.streams.get_mut(&stream) else { return false };
-        let left = known.untaken.checked_sub(charge);
-        known.untaken = left.unwrap_or(known.untaken);
-        left.is_some()
+    /// The client has read all responses.
+    pub(super) fn read_on(&self, site: &mut Site, stream: u64) {
+        if let Some(known) = self.streams.get(&stream) {
+            site.at_server(known.member, |server| server.read_on(Origin::WatchStream(stream)));
+        }
     }
 
     /// From now on clients read responses as soon as they arrive. Responses that have arrived already are read now.
     pub(super) fn readers_hurry(&mut self, site: &mut Site) {
         self.all_are_quick = true;
-        let all: Vec<_> = self.streams.iter().map(|(id, s)| (*id, s.member, s.boot, s.untaken)).collect();
-        for (stream, member, boot, charge) in all {
-            site.at_boot(site.now_us, member, boot, What::WatchTaken { stream, charge });
-        }
+        self.streams.keys().for_each(|stream| self.read_on(site, *stream));
     }
 
     fn received(
@@ -380,24 +363,24 @@ impl Watches {
         client: u64,
         (member, stream): (u64, u64),
         name: u64,
-        response: &Response,
+        response: &WatchResponse,
     ) -> Result<(), Failure> {
-        let revision = response.revision;
+        let (revision, heard) = (revision_of(&response.header), Heard::of(response));
         let Some(watcher) = self.watchers.get_mut(&name).filter(|watcher| watcher.stream == Some(stream)) else {
             return Ok(());
         };
         let mut events = Vec::new();
-        let event = match &response.what {
-            Sent::Created => {
+        let event = match &heard {
+            Heard::Created => {
                 watcher.is_created = true;
                 if watcher.next == 0 {
                     watcher.next = revision + 1;
                 }
                 WatchEvent::Created { revision }
             }
-            Sent::Events { events: some, more } => {
-                watcher.fragments.extend_from_slice(some.list());
-                if *more {
+            Heard::Events => {
+                watcher.fragments.extend_from_slice(&response.events);
+                if response.fragment {
                     return Ok(());
                 }
                 std::mem::swap(&mut events, &mut watcher.fragments);
@@ -406,20 +389,25 @@ impl Watches {
                 WatchEvent::Events { revision, events: &events }
             }
             // A progress response that was sent before this watcher was created does not concern the watcher.
-            Sent::Progress if !watcher.is_created => return Ok(()),
-            Sent::Progress => {
+            Heard::Progress if !watcher.is_created => return Ok(()),
+            Heard::Progress => {
                 watcher.next = watcher.next.max(revision + 1);
                 WatchEvent::Progress { revision, asked: response.watch_id == -1 }
             }
-            Sent::Compacted(at) => {
+            Heard::Compacted(at) => {
                 // The client can resume from the compacted revision, and knows that it has missed events.
                 watcher.next = watcher.next.max(*at);
                 watcher.is_overtaken = true;
                 WatchEvent::Compacted { revision: *at }
             }
-            Sent::Canceled => WatchEvent::Canceled,
-            Sent::Refused(error) => WatchEvent::Refused { error: error.message() },
-            Sent::Lost(why) => {
+            Heard::Canceled => WatchEvent::Canceled,
+            Heard::Refused(error) if is_denied(error) => {
+                site.trace.line(site.now_us, format_args!("stream {stream} watcher {name} is refused: {error}"));
+                clients.watcher_denied(site, client, name);
+                WatchEvent::Broken
+            }
+            Heard::Refused(error) => WatchEvent::Refused { error },
+            Heard::Lost(why) => {
                 site.trace.line(site.now_us, format_args!("client {client} loses watcher {name}: {why}"));
                 site.show(&Seen::Watch { watcher: name, member, event: WatchEvent::Broken })?;
                 // The client resumes this watcher at another member, from the same revision.
@@ -430,8 +418,8 @@ impl Watches {
         };
         site.trace.line(site.now_us, format_args!("client {client} hears of watcher {name}: {event}"));
         site.show(&Seen::Watch { watcher: name, member, event })?;
-        let is_over = matches!(response.what, Sent::Canceled | Sent::Refused(_));
-        if is_over || matches!(response.what, Sent::Compacted(_)) {
+        let is_over = matches!(heard, Heard::Canceled | Heard::Refused(_));
+        if is_over || matches!(heard, Heard::Compacted(_)) {
             self.leave_stream(site, stream, name);
             if is_over {
                 self.watchers.remove(&name);
@@ -447,30 +435,11 @@ impl Watches {
         self.watchers.entry(name).and_modify(|watcher| watcher.stream = None);
         self.close_unused(site, stream);
     }
-
-    /// Calls `what` with a member, and sends the resulting responses.
-    pub(super) fn at_member(
-        &mut self,
-        site: &mut Site,
-        id: u64,
-        what: impl FnOnce(&mut member::SimMember) -> Vec<member::Event>,
-    ) {
-        let now = site.clock_of(id);
-        let machine = site.machine(id);
-        machine.member.set_clock(now);
-        let events = what(&mut machine.member);
-        for event in events {
-            match event {
-                member::Event::Watch(told) => self.watch_told(site, id, told),
-                other => site.unhandled.push((id, other)),
-            }
-        }
-        site.wake(id);
-    }
 }
 
-fn end_watchers(site: &mut Site, member: u64, watchers: &BTreeSet<u64>, error: EtcdError) -> Result<(), Failure> {
-    site.say(&format!("{member:x} ends watchers {watchers:?}: {error}"));
-    let event = WatchEvent::Refused { error: error.message() };
-    watchers.iter().try_for_each(|&watcher| site.show(&Seen::Watch { watcher, member, event }))
+/// The reason for a refusal may have the status in front of the error.
+fn is_denied(error: &str) -> bool {
+    [EtcdError::PermissionDenied, EtcdError::UserEmpty, EtcdError::UserNotFound]
+        .iter()
+        .any(|it| error.ends_with(it.message()))
 }

@@ -138,7 +138,7 @@ pub enum Input {
 }
 
 /// The result of an input. Without a new request, the former one continues, unless the contender is done.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Effects {
     pub request: Option<Request>,
     /// The time to wait before the request is made.

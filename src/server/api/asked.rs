@@ -24,6 +24,7 @@ use super::damage;
 use crate::auth::caller::{Caller, Source};
 use crate::auth::denied::Denials;
 use crate::connection::limits::{Account, exhausted};
+use crate::environment::{self, Observation, observe};
 use crate::node::{Clearance, Encoded, Node};
 use crate::pool::blocking::Share;
 use crate::telemetry::load::Load;
@@ -97,7 +98,7 @@ impl<'a> Asked<'a> {
         // The key is a slice of the whole message, which is not needed once the request is encoded.
         let first_key =
             first_key.map(|key| if put_bytes > SMALL_BYTES { Bytes::copy_from_slice(key) } else { key.clone() });
-        let began = Instant::now();
+        let began = environment::now();
         // A lock that has entered its queue must be able to wait in it, and to leave it.
         let is_patient = !puts && source.caller().is_some();
         let limit = |tenant: &Arc<Tenant>| {
@@ -108,6 +109,11 @@ impl<'a> Asked<'a> {
         };
         let (flow, pace) = node.flow(&caller, source.account(), command, limit);
         let (pace, account) = (pace.flatten(), source.account().cloned());
+        observe(|| {
+            let longest = pace.iter().flat_map(|pacing| &pacing.paces).map(|(_, pace)| *pace).max();
+            let (user, by) = (caller.who(source.account()).user, caller.identity());
+            Observation::Paced { user, by, command, weight: flow.weight, pace: longest.unwrap_or_default(), is_patient }
+        });
         let (reading, bytes, took_us) = Default::default();
         Asked { telemetry, caller, method, began, reading, account, flow, pace, first_key, put_bytes, bytes, took_us }
     }
@@ -234,6 +240,15 @@ impl<'a> Asked<'a> {
         let rewritten_bytes = if share.cost > SMALL_BYTES { work::rewritten_bytes(command, &size_of) } else { 0 };
         let within_quota = node.check_quota(&request);
         let mut encoded = node.encode(&self.caller, request);
+        if let (Ok(Encoded { id, data, .. }), Some(_)) = (&encoded, &self.first_key) {
+            observe(|| Observation::Weighed {
+                id: *id,
+                entry: data,
+                fits: holds.is_ok(),
+                cost: share.cost,
+                rewritten_bytes,
+            });
+        }
         async move {
             let mut entry = entry?;
             if let Some(entry) = &mut entry {

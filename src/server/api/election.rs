@@ -22,6 +22,7 @@ use super::queue::{Answers, Queues, Session, without_code};
 use super::{status, too_many_requests, unsized_answer};
 use crate::auth::caller::Source;
 use crate::connection::limits::WatchMemory;
+use crate::environment;
 
 /// An answer that waits for its observer, with its memory.
 type Waiting = Result<(LeaderResponse, Option<WatchMemory>), Status>;
@@ -67,8 +68,9 @@ impl election_server::Election for Election {
         let prefix = prefix_of(&request.into_inner().name);
         // Further answers wait as the events of a watch.
         let (answers, receiver) = mpsc::channel(1);
-        tokio::spawn(async move {
+        environment::spawn(async move {
             tokio::select! {
+                biased;
                 Err(why) = observe(&session, prefix, &answers) => drop(answers.send(Err(without_code(why))).await),
                 () = answers.closed() => {}
             }

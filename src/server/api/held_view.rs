@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use lockstep_core::mvcc::View;
 use parking_lot::Mutex;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use crate::environment::Task;
 use crate::node::{Clearance, Node};
 
 /// How long a view is held for a client that takes nothing.
@@ -29,7 +29,7 @@ pub(super) struct HeldView {
     clearance: Clearance,
     held: SharedView,
     /// Releases the view.
-    timer: JoinHandle<()>,
+    _timer: Task<()>,
 }
 
 impl HeldView {
@@ -37,8 +37,8 @@ impl HeldView {
     /// timer.
     pub(super) fn new(node: Arc<Node>, clearance: Clearance, view: Arc<View>, idle_limit: Duration) -> HeldView {
         let held = Arc::new(Mutex::new(Some((view, Instant::now()))));
-        let timer = tokio::spawn(release_later(held.clone(), idle_limit));
-        HeldView { node, clearance, held, timer }
+        let _timer = Task::spawn(release_later(held.clone(), idle_limit));
+        HeldView { node, clearance, held, _timer }
     }
 
     /// Returns the view from which the next chunk is to be read.
@@ -50,12 +50,6 @@ impl HeldView {
         let view = self.node.newest(self.clearance);
         *self = HeldView::new(self.node.clone(), self.clearance, view.clone(), FOR_READS);
         view
-    }
-}
-
-impl Drop for HeldView {
-    fn drop(&mut self) {
-        self.timer.abort();
     }
 }
 

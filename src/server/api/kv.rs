@@ -13,6 +13,7 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{SMALL_BYTES, cost, work};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Overtaken;
+use lockstep_core::tunable::Tunable;
 use lockstep_host::os::cached_reads;
 use lockstep_proto::etcdserverpb::request_op::Request as Op;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest, kv_server};
@@ -43,7 +44,7 @@ pub(crate) struct Kv {
 /// A read of at most this many keys is tried first on the thread that serves the connection.
 const SHORT_RANGE_KEYS: i64 = 1_000;
 /// A range of a higher cost is read on the blocking pool. So is a key with more bytes, and a read that needs the disk.
-const SHORT_RANGE_BYTES: usize = 256 << 10;
+const SHORT_RANGE_BYTES: Tunable = Tunable::new(256 << 10, 300);
 
 type Answer<T> = Result<Response<T>, Status>;
 
@@ -343,10 +344,10 @@ impl Kv {
         let is_page = is_plain && !request.range_end.is_empty() && (1..=SHORT_RANGE_KEYS).contains(&request.limit);
         // The index knows the size of a page, so that no long one is begun here and read again on the pool.
         let cost = is_page.then(|| cost::of_ranges(&view, [&request]));
-        let is_short = cost.map_or(request.range_end.is_empty(), |cost| cost <= SHORT_RANGE_BYTES as u64);
+        let is_short = cost.map_or(request.range_end.is_empty(), |cost| cost <= SHORT_RANGE_BYTES.get_u64());
         let mut short = Some(Ok(None));
         if is_short && is_plain {
-            let read = |view: &Arc<View>| range::short(view, &request, SHORT_RANGE_BYTES);
+            let read = |view: &Arc<View>| range::short(view, &request, SHORT_RANGE_BYTES.get());
             // Hundreds of lists in a row would keep the other connections of this thread waiting.
             let is_inline = request.range_end.is_empty() || !is_crowded;
             short = is_inline
@@ -379,7 +380,7 @@ impl Kv {
     ) -> Answer<pb::RangeResponse> {
         // An in-process caller needs the message itself. Such callers read little, so the message may be held whole.
         if may_be_short || !takes_body {
-            let (request, bytes) = (request.clone(), if takes_body { SHORT_RANGE_BYTES } else { usize::MAX });
+            let (request, bytes) = (request.clone(), if takes_body { SHORT_RANGE_BYTES.get() } else { usize::MAX });
             let read = move |view: &Arc<View>| range::short(view, &request, bytes);
             if let Some(mut response) = reader.read(cost, view.clone(), read).await?.map_err(store_status)? {
                 self.node.fill(&mut response.header);
@@ -425,7 +426,7 @@ impl Kv {
         let permit = self.admit(asked, clear()?, source.account(), command).await?;
         let (view, clearance) = (self.view(true, &None).await?, clear()?);
         let view = view.open(clearance);
-        let memory_bytes = if takes_body(source) { SHORT_RANGE_BYTES as u64 } else { u64::MAX };
+        let memory_bytes = if takes_body(source) { SHORT_RANGE_BYTES.get_u64() } else { u64::MAX };
         let _reading = span.as_ref().map(|span| span.begin("read"));
         asked.reading.get_or_init(Instant::now);
         let answer = self.reader(asked, clearance).txn(view, request, permit, memory_bytes).await;

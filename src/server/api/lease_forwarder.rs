@@ -133,6 +133,7 @@ impl Forwarder {
             }
         };
         tokio::select! {
+            biased;
             reply = forwarded => reply,
             // The request may hang in a dead link.
             () = self.node.cluster.rerouted(leader, self.node.cluster.via(leader)) => Err(Input::Unanswered),

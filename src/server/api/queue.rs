@@ -15,7 +15,6 @@ use lockstep_proto::etcdserverpb::kv_server::Kv as _;
 use lockstep_proto::etcdserverpb::lease_server::Lease as _;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{self as pb, WatchCreateRequest, WatchRequest, WatchResponse};
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::{Code, Request, Status};
 
@@ -27,6 +26,7 @@ use super::watch_load::TenantWatches;
 use crate::auth::caller::Caller;
 use crate::auth::users::Proof;
 use crate::connection::limits::{Account, WatchMemory};
+use crate::environment::{self, Observation, observe};
 use crate::node::Node;
 use crate::node::registry::ATTEMPTS;
 use crate::telemetry::traces::calls;
@@ -68,10 +68,7 @@ struct Call {
 }
 
 /// Cancels a call when its client disconnects, and lets it clean up in a task of its own.
-struct CancelOnDrop {
-    call: Option<Call>,
-    runtime: Handle,
-}
+struct CancelOnDrop(Option<Call>);
 
 impl Queues {
     /// Starts a client's session, if its request can be served.
@@ -178,8 +175,8 @@ impl Session {
         let memory = self.charge(call_bytes(&place.prefix) + value_bytes)?;
         let begin = if has_own_lease { queue::begin_with_own_lease } else { Contender::begin };
         let (contender, request) = begin(place, goal);
-        let mut guard = CancelOnDrop { call: None, runtime: Handle::current() };
-        let call = guard.call.insert(Call {
+        let mut guard = CancelOnDrop(None);
+        let call = guard.0.insert(Call {
             session: self.clone(),
             contender,
             attempts: Arc::new(watch::Sender::new(Attempts::default())),
@@ -238,7 +235,16 @@ impl Call {
     fn step(&mut self, input: Input) -> Option<Result<Won, String>> {
         self.contender.learn(&self.attempts.borrow());
         let do_all_claim = Generation::ClaimedKeys.is_known_to_all(&self.session.queues.node.membership());
+        let observed = environment::is_simulated().then(|| input.clone());
         let effects = queue::step_in_cluster(&mut self.contender, do_all_claim, input);
+        if let Some(input) = observed {
+            observe(|| Observation::ContenderSteps {
+                input,
+                effects: &effects,
+                is_done: self.contender.is_done(),
+                do_all_claim,
+            });
+        }
         if let txn @ Some(_) = effects.fallback {
             self.session.queues.node.propose_and_forget(pb::InternalRaftRequest { txn, ..Default::default() });
         }
@@ -256,8 +262,8 @@ impl Call {
 
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
-        let Some(mut call) = self.call.take().filter(|call| !call.contender.is_done()) else { return };
-        self.runtime.spawn(async move {
+        let Some(mut call) = self.0.take().filter(|call| !call.contender.is_done()) else { return };
+        environment::spawn(async move {
             call.step(Input::Canceled);
             while !call.contender.is_done() {
                 call.advance().await;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use lockstep_core::member::error::EtcdError;
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tonic::Status;
@@ -20,6 +21,7 @@ use tonic::Status;
 use super::known_passwords::KnownPasswords;
 use super::login_limits::LoginLimits;
 use super::passwords;
+use crate::environment;
 use crate::pool::blocking::run_blocking;
 
 /// The logins at this member.
@@ -72,7 +74,7 @@ impl Logins {
         let (logins, user, hash, password) = (self.clone(), user.to_owned(), hash.to_vec(), password.to_owned());
         // The delay alone tells that this is not the remembered password. So the check is a task of its own, which
         // keeps the turn and counts the failure even if the client disconnects.
-        let checking = tokio::spawn(async move {
+        let checking = async move {
             let (_turn, _hashing) = (turn, logins.hashing.lock().await);
             // Another address may have sent the same password meanwhile.
             let is_correct = logins.known.is_correct(code)
@@ -84,8 +86,10 @@ impl Logins {
                 logins.known.add_wrong(address, code);
             }
             Some(is_correct)
-        });
-        match checking.await {
+        };
+        let (sender, checked) = oneshot::channel();
+        environment::spawn(async move { _ = sender.send(checking.await) });
+        match checked.await {
             Ok(Some(true)) => Ok(()),
             Ok(Some(false)) => Err(EtcdError::AuthFailed),
             // The runtime cancels its tasks when it shuts down.

@@ -8,6 +8,8 @@ use std::ops::RangeInclusive;
 use bcrypt::{BcryptError, Version};
 use lockstep_core::base64;
 
+use crate::environment;
+
 /// The values that `--bcrypt-cost` can have.
 pub(crate) const COSTS: RangeInclusive<u32> = 4..=31;
 pub(crate) const DEFAULT_COST: u32 = 10;
@@ -29,7 +31,9 @@ pub fn hash(password: &str, cost: u32) -> Result<String, HashError> {
     if password.len() > MAX_BYTES {
         return Err(HashError::TooLong);
     }
-    let hash = bcrypt::hash_with_result(password, cost).map_err(HashError::Failed)?;
+    let mut salt = [0; 16];
+    environment::fill_random(&mut salt);
+    let hash = bcrypt::hash_with_salt(password, cost, salt).map_err(HashError::Failed)?;
     // The versions differ only in old bugs. etcd writes 2a.
     Ok(base64::encode(hash.format_for_version(Version::TwoA).as_bytes()))
 }

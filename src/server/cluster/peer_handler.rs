@@ -246,21 +246,7 @@ impl peer::Handler for PeerHandler {
     fn lease(&self, question: peer::LeaseQuestion) -> peer::LeaseFuture<'_> {
         Box::pin(async move {
             let Some(node) = self.node.get() else { return LeaseAnswer::NotReady };
-            let answer = match question {
-                LeaseQuestion::Renew { id } => node.renew_leases(&[id]).await.map(|ttls| match ttls[0] {
-                    0 => LeaseAnswer::NotFound,
-                    ttl_s => LeaseAnswer::Renewed { ttl_s },
-                }),
-                LeaseQuestion::TimeToLive(request) => node
-                    .lease_time_to_live(request)
-                    .await
-                    .map(|found| found.map_or(LeaseAnswer::NotFound, LeaseAnswer::TimeToLive)),
-            };
-            match answer {
-                Ok(answer) => answer,
-                Err(Unable::NotPrimary) => LeaseAnswer::NotPrimary,
-                Err(Unable::Failed(_)) => LeaseAnswer::NotReady,
-            }
+            answer_about_lease(node, question).await
         })
     }
 
@@ -467,5 +453,23 @@ fn log_changes(node: &Node, known: &Membership, now: &Membership) {
             "cluster-id" = %cluster, "local-member-id" = %local, "removed-remote-peer-id" = %id,
             "removed-remote-peer-urls" = ?crate::telemetry::log::json(&gone.peer_urls), "removed member"
         );
+    }
+}
+
+pub(crate) async fn answer_about_lease(node: &Node, question: LeaseQuestion) -> LeaseAnswer {
+    let answer = match question {
+        LeaseQuestion::Renew { id } => node.renew_leases(&[id]).await.map(|ttls| match ttls[0] {
+            0 => LeaseAnswer::NotFound,
+            ttl_s => LeaseAnswer::Renewed { ttl_s },
+        }),
+        LeaseQuestion::TimeToLive(request) => node
+            .lease_time_to_live(request)
+            .await
+            .map(|found| found.map_or(LeaseAnswer::NotFound, LeaseAnswer::TimeToLive)),
+    };
+    match answer {
+        Ok(answer) => answer,
+        Err(Unable::NotPrimary) => LeaseAnswer::NotPrimary,
+        Err(Unable::Failed(_)) => LeaseAnswer::NotReady,
     }
 }

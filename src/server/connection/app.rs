@@ -21,7 +21,7 @@ use crate::telemetry::process;
 pub struct App {
     routes: Arc<Routes>,
     /// A new app shares its limits with no other one.
-    pub(super) limits: Arc<Limits>,
+    pub(crate) limits: Arc<Limits>,
     /// Whether requests need the address of their port, for their spans.
     pub(super) is_traced: bool,
 }
@@ -84,7 +84,7 @@ impl App {
     }
 
     /// Whether requests with this head are calls that skip the router, and even the layers of HTTP.
-    pub(super) fn call(&self, head: &Arc<Head>) -> Option<Call> {
+    pub(crate) fn call(&self, head: &Arc<Head>) -> Option<Call> {
         let direct = self.routes.direct.as_ref()?;
         let is_call = Kind::of_head(head) == Kind::Call && check_call(&head.method, &head.headers).is_ok();
         if is_call { direct.call(head) } else { None }

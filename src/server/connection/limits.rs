@@ -74,6 +74,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub struct Account(Arc<Usage>);
 
 struct Usage {
+    number: u64,
     limits: Arc<Limits>,
     /// The client's address, for the log.
     remote: String,
@@ -112,12 +113,13 @@ impl Account {
         user: Option<Arc<str>>,
         name: &str,
     ) -> Account {
-        let own = Flow::numbered(limits.connect());
+        let number = limits.connect();
         let zero = || AtomicUsize::new(0);
         let max_streams = max_streams as usize;
         Account(Arc::new(Usage {
             limits,
-            flow: if name.is_empty() { own } else { Flow::named(b'c', name) },
+            number,
+            flow: if name.is_empty() { Flow::numbered(number) } else { Flow::named(b'c', name) },
             address_bytes: remote.rfind(':').unwrap_or(remote.len()),
             remote,
             is_encrypted,
@@ -326,7 +328,7 @@ impl fmt::Debug for Account {
 
 impl watch::Account for Account {
     fn number(&self) -> u64 {
-        Arc::as_ptr(&self.0).addr() as u64
+        self.0.number
     }
 
     fn has_room(&self, times: usize) -> bool {

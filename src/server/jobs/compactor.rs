@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockstep_core::member::jobs::compactor::{Compactor, REVISION_INTERVAL_MS};
+use lockstep_core::member::jobs::compactor::Compactor;
 use lockstep_core::member::jobs::routine::{CompactorJob, Note};
 use tracing::{info, warn};
 
@@ -20,14 +20,15 @@ pub enum Retention {
     Revisions(i64),
 }
 
-/// Compacts automatically, by time or by number of revisions. Runs until the member stops.
-pub(crate) async fn run(node: Arc<Node>, retention: Retention) {
+/// Compacts automatically, by time or by number of revisions. Runs until the member stops. The
+/// compactor by revisions looks at the store every `interval_ms`.
+pub(crate) async fn run(node: Arc<Node>, retention: Retention, interval_ms: u64) {
     // etcd's log messages name the mode, and have only the field of that mode.
     let (compactor, mode, period, kept) = match retention {
         Retention::Periodic(period) => {
             (Compactor::periodic(node.now(), whole_ms(period), node.revision()), "periodic", Some(period), None)
         }
-        Retention::Revisions(kept) => (Compactor::revisions(kept, REVISION_INTERVAL_MS), "revision", None, Some(kept)),
+        Retention::Revisions(kept) => (Compactor::revisions(kept, interval_ms), "revision", None, Some(kept)),
     };
     let period = || period.map(tracing::field::debug);
     let interval = Duration::from_millis(compactor.interval_ms());

@@ -13,6 +13,7 @@ use crate::pool::beat;
 /// Runs until the member stops.
 pub(crate) async fn look_after(node: Arc<Node>, heals: bool) {
     tokio::select! {
+        biased;
         () = node.raise_alarms() => {}
         () = check_size(&node, heals) => {}
     }

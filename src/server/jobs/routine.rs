@@ -15,6 +15,7 @@ use tokio::time::Sleep;
 use tracing::warn;
 
 use crate::auth::caller::Caller;
+use crate::environment::{Observation, observe};
 use crate::node::{Clearance, Node};
 use crate::peer::{HashError, PeerHash, Peers};
 use crate::pool::blocking::run_hash;
@@ -38,6 +39,7 @@ pub(super) async fn run(
     loop {
         let outcome = match action {
             Action::Rest => tokio::select! {
+                biased;
                 () = rest(Duration::from_millis(job.interval_ms())) => Outcome::Due,
                 _ = stopping.wait_for(|is_stopping| *is_stopping) => return,
             },
@@ -57,6 +59,7 @@ pub(super) async fn run(
                     while led().is_none_or(|status| status.term == term) && leaders.changed().await.is_ok() {}
                 };
                 tokio::select! {
+                    biased;
                     _ = tokio::time::timeout(Duration::from_millis(most_ms), elected) => {}
                     _ = stopping.wait_for(|is_stopping| *is_stopping) => return,
                 }
@@ -90,7 +93,9 @@ pub(super) async fn run(
             is_disk_full: node.space.disk().is_lacking(),
             turn_ttl_s: node.leases.granted_ttl_s(TURN_LEASE),
         };
+        let result = if let Outcome::Answered(result) = outcome { result } else { Ok(()) };
         action = job.step(&facts, outcome, &mut notes);
+        observe(|| Observation::JobSteps { facts: &facts, notes: &notes, result });
         notes.drain(..).for_each(|note| log(note, &asked));
     }
 }

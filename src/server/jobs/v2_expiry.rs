@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_core::member::jobs::v2_expiry::{Expiry, step};
+use lockstep_core::mutation;
 
+use crate::environment;
 use crate::node::Node;
-use crate::node::v2::now_ns;
 
 /// Runs until the member stops. Does nothing while no key has a TTL.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -15,10 +16,12 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut expiry = Expiry::default();
     loop {
         expiry.changed(*next.borrow_and_update());
-        let leads = *leader.borrow_and_update() == node.member_id;
-        let (request, wait_ms) = step(&mut expiry, (node.now(), now_ns()), leads, &node.membership());
-        if let Some(request) = request {
-            node.propose_in_term(node.status().term, vec![request]);
+        let leads = *leader.borrow_and_update() == node.member_id || mutation!(V2ExpiryByFollowers);
+        let (request, wait_ms) = step(&mut expiry, (node.now(), environment::unix_ns()), leads, &node.membership());
+        match request {
+            Some(request) if mutation!(V2ExpiryByFollowers) => node.propose_and_forget(request),
+            Some(request) => node.propose_in_term(node.status().term, vec![request]),
+            None => {}
         }
         let due = async {
             match wait_ms {
@@ -27,6 +30,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             }
         };
         tokio::select! {
+            biased;
             _ = stopping.wait_for(|stopping| *stopping) => return,
             _ = next.changed() => {}
             _ = leader.changed() => {}

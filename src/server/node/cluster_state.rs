@@ -88,6 +88,7 @@ impl ClusterState {
                 settled => return settled == Leadership::Known,
             }
             tokio::select! {
+                biased;
                 _ = leader.changed() => {}
                 _ = recent.changed() => {}
             }

@@ -13,6 +13,7 @@ use lockstep_core::member::tenants::history::Space;
 use lockstep_core::member::tenants::{Tenant, Tenants};
 use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::Instant;
+use lockstep_core::tunable::Tunable;
 use lockstep_host::os::cached_reads;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
@@ -21,15 +22,17 @@ use tonic::Status;
 use super::{Clearance, Holds, Node};
 use crate::auth::caller::Caller;
 use crate::connection::limits::Account;
+use crate::environment::{GateFact, Observation, observe};
 use crate::pool::blocking::{Share, run_in_turn};
 use crate::pool::turns::{Held, Turns};
 
 /// How often a write that waits for the store looks again.
 const REWRITE_PAUSE: Duration = Duration::from_millis(10);
 /// The rows of an answer up to this cost are read on the connection's thread, unless that needs the disk.
-const INLINE_COST: u64 = 64 << 10;
+const INLINE_COST: Tunable = Tunable::new(64 << 10, 300);
 
-type Gates = Proposals<oneshot::Sender<Passed>>;
+/// A waiter has the id of its write.
+pub(crate) type Gates = Proposals<(u64, oneshot::Sender<Passed>)>;
 
 pub(crate) struct Fairness {
     /// For the bytes of [`Node::rewrite`].
@@ -42,19 +45,19 @@ pub(crate) struct Fairness {
 
 struct Queued<'a> {
     node: &'a Node,
+    /// `None` once the write has passed.
+    id: Option<u64>,
     cost: u64,
     ticket: Ticket,
     admitted: oneshot::Receiver<Passed>,
 }
 
-impl Default for Fairness {
-    fn default() -> Fairness {
-        let (gates, tenants, has_tenants) = Default::default();
-        Fairness { rewriting: Turns::new(work::REWRITTEN_BYTES), gates, tenants, has_tenants }
-    }
-}
-
 impl Fairness {
+    pub(crate) fn new(gates: Gates) -> Fairness {
+        let (tenants, has_tenants) = Default::default();
+        Fairness { rewriting: Turns::new(work::REWRITTEN_BYTES), gates: Mutex::new(gates), tenants, has_tenants }
+    }
+
     pub(crate) fn tenants(&self) -> Arc<Tenants> {
         self.tenants.read().clone()
     }
@@ -66,12 +69,14 @@ impl Fairness {
 
     pub(super) fn tick(&self, now: Instant) {
         self.with_gates(now, |gates| gates.tick(now));
+        observe_gate(GateFact::Tick(now));
     }
 
     fn with_gates<T>(&self, now: Instant, change: impl FnOnce(&mut Gates) -> T) -> T {
         let mut gates = self.gates.lock();
         let result = change(&mut gates);
-        while let Some((passed, waiter)) = gates.admit(now) {
+        while let Some((passed, (id, waiter))) = gates.admit(now) {
+            observe_gate(GateFact::Passes { id });
             // A receiver withdraws before it is dropped.
             let _ = waiter.send(passed);
         }
@@ -118,24 +123,28 @@ impl Node {
     }
 
     /// Waits until a write may be proposed. `now` is when it has arrived. [`Node::end_turn`] must follow.
-    pub(super) async fn turn(&self, now: Instant, flow: Flow, cost: u64) -> Result<Passed, EtcdError> {
+    pub(super) async fn turn(&self, now: Instant, id: u64, flow: Flow, cost: u64) -> Result<Passed, EtcdError> {
+        observe_gate(GateFact::Arrives { id, flow, cost });
         let mut admitted = None;
         let waiter = || {
             let (sender, receiver) = oneshot::channel();
             admitted = Some(receiver);
-            sender
+            (id, sender)
         };
-        match self.fairness.with_gates(now, |gates| gates.enter(now, flow, cost, waiter)) {
+        let enter =
+            |gates: &mut Gates| gates.enter(now, flow, cost, waiter).inspect(|_| observe_gate(GateFact::Passes { id }));
+        match self.fairness.with_gates(now, enter) {
             Ok(passed) => Ok(passed),
             Err(ticket) => {
                 self.telemetry.metrics.writes_queued.inc();
-                let queued = Queued { node: self, cost, ticket, admitted: admitted.expect("it waits") };
+                let queued = Queued { node: self, id: Some(id), cost, ticket, admitted: admitted.expect("it waits") };
                 Box::pin(queued.wait()).await
             }
         }
     }
 
-    pub(super) fn end_turn(&self, passed: Passed, is_applied: bool) {
+    pub(super) fn end_turn(&self, id: u64, passed: Passed, is_applied: bool) {
+        observe_gate(GateFact::Leaves { id, is_applied });
         let now = self.now();
         self.fairness.with_gates(now, |gates| gates.leave(now, passed, is_applied));
     }
@@ -168,7 +177,7 @@ impl Node {
         memory_bytes: u64,
     ) -> Result<Response, EtcdError> {
         let cost = deferred.cost();
-        if let Some(answer) = (cost <= INLINE_COST).then(|| cached_reads::only(|| deferred.read())).flatten()
+        if let Some(answer) = (cost <= INLINE_COST.get_u64()).then(|| cached_reads::only(|| deferred.read())).flatten()
             && answer.is_ok()
         {
             return answer;
@@ -199,16 +208,22 @@ impl Queued<'_> {
     async fn wait(mut self) -> Result<Passed, EtcdError> {
         let wait_ms = admission::turn_wait_ms(self.node.request_timeout.as_millis() as u64);
         let waited = tokio::time::timeout(Duration::from_millis(wait_ms), &mut self.admitted).await;
-        waited.ok().and_then(Result::ok).ok_or(EtcdError::TooManyRequests)
+        waited.ok().and_then(Result::ok).inspect(|_| self.id = None).ok_or(EtcdError::TooManyRequests)
     }
 }
 
 impl Drop for Queued<'_> {
     fn drop(&mut self) {
+        let Some(id) = self.id else { return };
+        observe_gate(GateFact::Leaves { id, is_applied: false });
         let now = self.node.now();
         self.node.fairness.with_gates(now, |gates| {
             gates.withdraw(self.cost, self.ticket);
             self.admitted.try_recv().into_iter().for_each(|passed| gates.leave(now, passed, false));
         });
     }
+}
+
+fn observe_gate(fact: GateFact) {
+    observe(|| Observation::Gate(fact));
 }

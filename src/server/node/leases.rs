@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::lease::serve::{self, Renewals, Unable};
-use lockstep_core::member::lease::{Change, Counts, Effect, Keeper, Settings, min_ttl_s};
+use lockstep_core::member::lease::{Change, Counts, Effect, Keeper, Settings};
 use lockstep_core::member::membership::ids;
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::threads::timers::TICK;
+use crate::environment::{self, KeeperFact, Observation, observe};
 use crate::node::Node;
 use crate::telemetry::Who;
 use crate::telemetry::request_text::of_request;
@@ -46,10 +47,11 @@ pub(crate) struct Leases {
 const LIST_LEASES: usize = 4_096;
 
 impl Leases {
-    pub(crate) fn new(election_ms: u64, heartbeat_ms: u64) -> Leases {
+    pub(crate) fn new(settings: Settings, min_ttl_s: i64) -> Leases {
+        observe_keeper(Instant(0), || KeeperFact::Started(settings));
         Leases {
-            min_ttl_s: min_ttl_s(election_ms / heartbeat_ms.max(1), heartbeat_ms),
-            keeper: Mutex::new(Keeper::new(Settings::new(election_ms))),
+            min_ttl_s,
+            keeper: Mutex::new(Keeper::new(settings)),
             news: watch::Sender::new(0),
             led: Mutex::default(),
             woken: Notify::new(),
@@ -62,6 +64,7 @@ impl Leases {
         if changes.is_empty() {
             return;
         }
+        observe_keeper(now, || KeeperFact::Changed(changes.to_vec()));
         // After a start, and after the installation of a snapshot, one call reports all leases. So the lock is
         // released after each chunk.
         for chunk in changes.chunks(LIST_LEASES) {
@@ -137,7 +140,15 @@ impl Node {
 
     fn renew_open(&self, renewals: &mut Renewals, ids: &[i64]) -> Result<Option<Vec<i64>>, Unable> {
         let mut keeper = self.leases.keeper.lock();
-        renewals.renew(self.now(), &mut keeper, ids)
+        let now = self.now();
+        let ttls = renewals.renew(now, &mut keeper, ids);
+        if let (&[id], false) = (ids, ttls == Err(Unable::NotPrimary)) {
+            observe_answer(now, &keeper, || KeeperFact::Renewed {
+                id,
+                ttl_s: ttls.iter().flatten().flatten().next().copied(),
+            });
+        }
+        ttls
     }
 
     /// Repeats [`Node::renew_open`] after each piece of news and at the deadline, until all leases are answered.
@@ -165,7 +176,11 @@ impl Node {
         let led = self.confirm().await.map_err(Unable::Failed)?.led;
         let found = {
             let mut keeper = self.leases.keeper.lock();
-            serve::time_to_live(self.now(), &mut keeper, led, request.id)?
+            let now = self.now();
+            let found = serve::time_to_live(now, &mut keeper, led, request.id)?;
+            let ttls_s = found.as_ref().map(|found| (found.ttl, found.granted_ttl));
+            observe_answer(now, &keeper, || KeeperFact::Told { id: request.id, ttls_s });
+            found
         };
         let Some(found) = found else { return Ok(None) };
         let keys = match request.keys {
@@ -181,20 +196,23 @@ impl Node {
 
     /// Wakes the keeper's thread if that has work before the next tick.
     pub(super) fn tick_leases(&self) {
-        if self.with_keeper(|_, _| ()).1.is_some() {
-            self.leases.woken.notify_one();
+        match self.with_keeper(|_, now| now) {
+            (_, Some(_)) => self.leases.woken.notify_one(),
+            (now, None) => observe_keeper(now, || KeeperFact::Idle),
         }
     }
 
     /// Tells the keeper this member's role, and calls `work`. Also returns how soon the keeper has more work, if that
     /// is before the next tick.
     fn with_keeper<T>(&self, work: impl FnOnce(&mut Keeper, Instant) -> T) -> (T, Option<Duration>) {
-        let may_have_etcd = self.membership().may_have_etcd();
+        let uses_checkpoints = !self.membership().may_have_etcd();
         let mut keeper = self.leases.keeper.lock();
         let now = self.now();
-        keeper.use_checkpoints(!may_have_etcd);
+        keeper.use_checkpoints(uses_checkpoints);
         // Two threads come here. Read under the lock, a status is never older than the one before it.
-        keeper.observe(now, &self.status());
+        let status = self.status();
+        keeper.observe(now, &status);
+        observe_keeper(now, || KeeperFact::Observed { status, uses_checkpoints });
         let result = work(&mut keeper, now);
         // A renewal may have told the keeper of a new term since the last call.
         if std::mem::replace(&mut *self.leases.led.lock(), keeper.leads()) != keeper.leads() {
@@ -204,10 +222,13 @@ impl Node {
         (result, pause.filter(|pause| *pause <= TICK))
     }
 
-    fn keep_leases(self: &Arc<Node>, effects: Vec<Effect>) {
+    fn keep_leases(self: &Arc<Node>, effects: Vec<Effect>, is_confirmed: bool) {
+        if environment::is_simulated() {
+            observe_keeper(self.now(), || KeeperFact::Worked { effects: effects.clone(), is_confirmed });
+        }
         for effect in effects {
             match effect {
-                Effect::Confirm { term } => drop(tokio::spawn(confirm(self.clone(), term))),
+                Effect::Confirm { term } => environment::spawn(confirm(self.clone(), term)),
                 Effect::Propose { term, requests } => {
                     for revoke in requests.iter().flat_map(|request| &request.lease_revoke) {
                         self.telemetry.audit.note(
@@ -231,12 +252,12 @@ pub(crate) fn run(node: Arc<Node>) {
     runtime.expect("a runtime without sockets").block_on(keep(node));
 }
 
-async fn keep(node: Arc<Node>) {
+pub(crate) async fn keep(node: Arc<Node>) {
     let mut stopping = node.watch_stopping();
     let mut leader = node.watch_leader();
     while !node.is_stopping() {
         let (effects, pause) = node.with_keeper(|keeper, now| keeper.work(now));
-        node.keep_leases(effects);
+        node.keep_leases(effects, false);
         if pause == Some(Duration::ZERO) {
             // The keeper has more work. Before it continues, other threads may take the lock, and `confirm` tasks
             // may run.
@@ -244,6 +265,7 @@ async fn keep(node: Arc<Node>) {
             continue;
         }
         tokio::select! {
+            biased;
             _ = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
             _ = node.leases.woken.notified() => {}
             _ = leader.changed() => {}
@@ -258,8 +280,25 @@ async fn confirm(node: Arc<Node>, term: u64) {
     // If the read-index round fails, there is nothing to do here: the keeper requests another round later.
     let Ok(granted) = node.confirm().await else { return };
     if granted.led == Some(term) {
-        let effects = node.leases.keeper.lock().confirmed(node.now(), term);
-        node.keep_leases(effects);
+        let (effects, leads) = {
+            let (mut keeper, now) = (node.leases.keeper.lock(), node.now());
+            let effects = keeper.confirmed(now, term);
+            if keeper.leads() == Some(term) {
+                observe_keeper(now, || KeeperFact::Proved(term));
+            }
+            (effects, keeper.leads())
+        };
+        node.keep_leases(effects, leads == Some(term));
         node.leases.woken.notify_one();
     }
+}
+
+fn observe_keeper(now: Instant, fact: impl FnOnce() -> KeeperFact) {
+    observe(|| Observation::Keeper(now, fact()));
+}
+
+/// The keeper has accepted the proof that came with a request.
+fn observe_answer(now: Instant, keeper: &Keeper, answer: impl FnOnce() -> KeeperFact) {
+    keeper.leads().inspect(|term| observe_keeper(now, || KeeperFact::Proved(*term)));
+    observe_keeper(now, answer);
 }

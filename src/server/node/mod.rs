@@ -10,6 +10,7 @@
 //! cluster_state the leader, the members and their progress
 //! lifecycle     whether the member serves, stops, or was removed
 //! views         the views of the store, and all that follows their publication
+//! notices       takes what the stages report
 //! registries    the registries of all threads
 //! registry      matches responses of the member to waiting requests
 //! batch         the requests or answers of a registry that change threads together
@@ -40,10 +41,11 @@ mod attachments;
 mod batch;
 mod clearance;
 pub(crate) mod cluster_state;
-mod fairness;
+pub(crate) mod fairness;
 pub(crate) mod leases;
 pub(crate) mod lifecycle;
 mod mending;
+mod notices;
 mod published;
 pub(crate) mod registries;
 pub(crate) mod registry;
@@ -62,11 +64,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use lockstep_core::member::apply::{self, Change, Response};
-use lockstep_core::member::driver::{self, Confirmed};
+use lockstep_core::member::apply::{self, Response};
+use lockstep_core::member::driver::{self};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, work};
-use lockstep_core::member::lease::Change as LeaseChange;
 use lockstep_core::member::membership::{Member, Membership, replica};
 use lockstep_core::member::portable;
 use lockstep_core::member::raft::{Input, Lag, Proposal, ReadRequest, Status};
@@ -97,6 +98,7 @@ use self::v2::V2;
 use self::views::Views;
 use crate::auth::caller::Caller;
 use crate::auth::users::Users;
+use crate::environment;
 use crate::peer::Peers;
 use crate::telemetry::Telemetry;
 use crate::telemetry::metrics::requests::Op;
@@ -132,7 +134,7 @@ pub struct Node {
 
 /// A request as it is proposed to the log.
 pub struct Encoded {
-    id: u64,
+    pub(crate) id: u64,
     /// The data of the log entry. The log of slow requests describes the request from it.
     pub data: Bytes,
     op: Op,
@@ -177,6 +179,7 @@ pub(crate) struct Parts {
     pub lifecycle: Lifecycle,
     pub upkeep: Upkeep,
     pub leases: Leases,
+    pub fairness: Fairness,
     pub registries: Registries,
     pub v2: V2,
 }
@@ -201,7 +204,7 @@ impl Node {
             upkeep: parts.upkeep,
             leases: parts.leases,
             registries: parts.registries,
-            fairness: Fairness::default(),
+            fairness: parts.fairness,
             v2: parts.v2,
             mending: Mending::default(),
             programs: Programs::default(),
@@ -223,7 +226,7 @@ impl Node {
     /// it. This is not a part of the future that waits for the result: a request takes more than a kilobyte before it
     /// is encoded, and a future is copied several times.
     pub fn encode(&self, caller: &Caller, mut request: InternalRaftRequest) -> Result<Encoded, EtcdError> {
-        let (op, began) = (Op::of(&request), std::time::Instant::now());
+        let (op, began) = (Op::of(&request), environment::now());
         let span = spans::proposal(&request);
         let id = self.registries.next_id();
         request.header = Some(caller.request_header(id));
@@ -457,6 +460,7 @@ impl Node {
         let mut membership = self.watch_membership();
         // Waiting fails only when the sender has been dropped, and this node owns the sender.
         tokio::select! {
+            biased;
             _ = membership.wait_for(|membership| membership.is_removed(self.member_id)) => {}
             () = self.lifecycle.removal_reported() => {}
         }
@@ -499,29 +503,5 @@ impl Node {
 
     pub(crate) fn expires(&self) -> Instant {
         Instant(self.clock.now().0 + self.request_timeout.as_millis() as u64)
-    }
-}
-
-/// Functions that the member's threads call.
-impl Node {
-    /// Watchers get the changes with the replies of the same step, or at [`Registries::wake`].
-    pub(crate) fn publish(&self, view: Arc<View>, changes: Arc<[Change]>) {
-        let (ready, woken) = self.views.publish(&view, &changes);
-        woken.for_each(|watching| self.registries.deliver_later(watching));
-        for Confirmed { reads, led, .. } in ready {
-            self.registries.give_view(reads, Granted { view: view.clone(), led });
-        }
-    }
-
-    /// Passes changes of leases to the lease keeper. Must be called before the view with these changes is published.
-    pub(crate) fn leases_changed(&self, changes: &[LeaseChange]) {
-        self.leases.changed(self.now(), changes);
-    }
-
-    /// Serves these reads from the first view that has applied their read index.
-    pub(crate) fn read_ready(&self, confirmed: Confirmed) {
-        if let Some((Confirmed { reads, led, .. }, view)) = self.views.confirmed(self.now(), confirmed) {
-            self.registries.give_view(reads, Granted { view, led });
-        }
     }
 }

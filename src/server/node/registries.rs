@@ -24,18 +24,23 @@ const _: () = assert!(MAX_REGISTRIES <= u64::BITS as usize);
 
 /// Starts the task of each thread's registry.
 pub(crate) fn serve_requests(workers: &Workers, node: &Node, fatal: &Fatal) {
-    for (handle, registry) in workers.handles().iter().zip(&node.registries.all[1..]) {
+    for (handle, registry) in workers.handles().iter().zip(node.registries_of_lanes()) {
         spawn_task(handle, "requests", fatal, registry.clone().run());
     }
 }
 
+impl Node {
+    pub(crate) fn registries_of_lanes(&self) -> &[Arc<Registry>] {
+        &self.registries.all[1..]
+    }
+}
+
 impl Registries {
-    /// Creates a registry for each of the first `MAX_REGISTRIES - 1` of the threads that serve clients, and one
-    /// that all other threads share. The registries are ordered by number; the shared one is the first.
-    pub(crate) fn open(workers: &Workers, mailbox: &Mailbox, clock: RealClock, first_id: u64) -> Registries {
+    /// Creates a registry for each lane, and one that all other threads share. The registries are ordered by number; the
+    /// shared one is the first.
+    pub(crate) fn open(lanes: usize, mailbox: &Mailbox, clock: RealClock, first_id: u64) -> Registries {
         let mut registries = vec![Registry::outside(mailbox.clone(), clock, first_id)];
-        let numbers = 1..=workers.handles().len().min(MAX_REGISTRIES - 1);
-        registries.extend(numbers.map(|number| Registry::of_worker(number, mailbox.clone(), clock, first_id)));
+        registries.extend((1..=lanes).map(|number| Registry::of_worker(number, mailbox.clone(), clock, first_id)));
         Registries { all: registries, delivered: AtomicU64::new(0) }
     }
 

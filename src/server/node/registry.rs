@@ -31,6 +31,7 @@ use tokio::sync::{oneshot, watch};
 use super::batch::Batch;
 use super::threads::{Mailbox, RealClock};
 use super::watching::Watching;
+use crate::environment::{Observation, observe};
 
 /// The number of a registry is the lane of its request ids.
 pub(crate) const MAX_REGISTRIES: usize = ids::LANES;
@@ -131,6 +132,11 @@ impl Registry {
         HERE.with_borrow(Clone::clone)
     }
 
+    /// For the simulator, which runs the tasks of all threads on one.
+    pub(crate) fn set_here(registry: Option<Arc<Registry>>) {
+        HERE.set(registry);
+    }
+
     /// Makes this the registry of the calling thread, and passes on requests and answers until the runtime shuts
     /// down.
     pub(crate) async fn run(self: Arc<Registry>) {
@@ -167,11 +173,12 @@ impl Registry {
 
     /// Submits a proposal, and waits until it is applied or the time `until` has passed.
     pub(crate) async fn propose(&self, id: u64, mut proposal: Proposal, until: Instant) -> Result<Response> {
-        let _ = ATTEMPTS.try_with(|attempts| {
+        let followed = ATTEMPTS.try_with(|attempts| {
             attempts.send_modify(|attempts| attempts.proposed(id));
             proposal.expires.0 += ATTEMPT_FOLLOWED_MS;
             self.followed.lock().insert(id, Arc::downgrade(attempts));
         });
+        observe(|| Observation::Proposes { id, entry: &proposal.data, is_entering: followed.is_ok() });
         let mut wait = Wait::new(&self.requests, id, until);
         wait.leaves_entry = until != Instant(u64::MAX);
         self.submit(ToConsensus::Input(Input::Propose(proposal)));

@@ -26,6 +26,7 @@ use tracing::{info, warn};
 
 use super::{Clearance, Node};
 use crate::auth::caller::Caller;
+use crate::environment::{self, Observation, observe};
 use crate::pool::blocking::run_blocking;
 
 /// The quota if `--quota-backend-bytes` is 0.
@@ -38,7 +39,7 @@ const DEFRAGMENTED_PERCENT: u64 = 160;
 /// What decides whether the store has room for a write.
 pub(crate) struct Space {
     /// The value of `--quota-backend-bytes`.
-    quota: i64,
+    quota: AtomicI64,
     /// The path of the store's file.
     store: PathBuf,
     alarms: RwLock<Arc<[AlarmMember]>>,
@@ -91,7 +92,11 @@ pub(crate) fn log_quota(flag: i64) {
 impl Space {
     pub(crate) fn new(quota: i64, store: PathBuf) -> Space {
         let (alarms, disk, exceeded, exceeded_at) = Default::default();
-        Space { quota, store, alarms, disk, exceeded, exceeded_at }
+        Space { quota: quota.into(), store, alarms, disk, exceeded, exceeded_at }
+    }
+
+    pub(crate) fn lift_quota(&self) {
+        self.quota.store(-1, Relaxed);
     }
 
     pub(crate) fn disk(&self) -> &Arc<DiskSpace> {
@@ -107,7 +112,7 @@ impl Space {
     }
 
     pub(super) fn quota_bytes(&self) -> Option<u64> {
-        quota(self.quota)
+        quota(self.quota.load(Relaxed))
     }
 
     pub(super) fn set_alarms(&self, now: Vec<AlarmMember>) {
@@ -131,7 +136,10 @@ impl Space {
     /// The quota as `Status` and the metric `etcd_server_quota_backend_bytes` report it. Without a quota, they report
     /// the flag's negative value.
     pub(crate) fn reported_quota(&self) -> i64 {
-        if self.quota == 0 { DEFAULT_QUOTA_BYTES } else { self.quota }
+        match self.quota.load(Relaxed) {
+            0 => DEFAULT_QUOTA_BYTES,
+            flag => flag,
+        }
     }
 }
 
@@ -161,7 +169,10 @@ impl Node {
             let is_overdue = tokio::time::Instant::now() >= deadline;
             match self.views.peek(|view| recheck(self.member_id, view, &fits, is_overdue)) {
                 Recheck::Admit => return Ok(()),
-                Recheck::Wait { pause_ms } => tokio::time::sleep(Duration::from_millis(pause_ms)).await,
+                Recheck::Wait { pause_ms } => {
+                    observe(|| Observation::AwaitsSpace);
+                    tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+                }
                 Recheck::Refuse { alarm } => {
                     if let Some(alarm) = alarm {
                         let _ = self.propose(&Caller::Member, *alarm).await;
@@ -175,9 +186,10 @@ impl Node {
     /// Raises the alarm NOSPACE for this member. The apply thread calls this method when the request that it has
     /// just applied exceeded the quota.
     pub(crate) fn ask_for_alarm(&self) {
+        let quota = self.space.quota.load(Relaxed);
         warn!(
-            "quota-size-bytes" = self.space.quota,
-            "quota-size" = %human_bytes(self.space.quota.max(0) as u64),
+            "quota-size-bytes" = quota,
+            "quota-size" = %human_bytes(quota.max(0) as u64),
             error = %EtcdError::NoSpace,
             "message exceeded backend quota; raising alarm"
         );
@@ -224,7 +236,10 @@ impl Node {
     pub(crate) async fn measure_file(&self) -> Option<File> {
         let path = self.space.store.clone();
         // The file can be longer than the space that it takes on the disk.
-        let file_bytes = run_blocking(move || path.metadata()).await.ok()?.ok()?.blocks() * 512;
+        let file_bytes = match environment::store_file_bytes() {
+            Some(bytes) => bytes,
+            None => run_blocking(move || path.metadata()).await.ok()?.ok()?.blocks() * 512,
+        };
         Some(File { file_bytes, data_bytes: self.newest(Clearance::MEMBER).packed_size_bytes() })
     }
 

@@ -10,10 +10,11 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::Passed;
 use lockstep_core::member::tenants::Reserved;
 use lockstep_core::member::tenants::history::Writing;
+use lockstep_core::mutation;
 use lockstep_core::ports::clock::Instant;
-use tokio::runtime::Handle;
 
 use super::{Encoded, Node};
+use crate::environment;
 use crate::pool::blocking::Share;
 use crate::pool::turns::Held;
 
@@ -27,11 +28,18 @@ pub(crate) struct Holds {
     pub rewriting: Option<Box<Held>>,
 }
 
+struct Turn {
+    /// That of the write's first proposal.
+    id: u64,
+    passed: Passed,
+    holds: Holds,
+}
+
 struct UnderWay<'a> {
     node: &'a Arc<Node>,
     encoded: &'a mut Encoded,
     /// `None` once the write has its answer.
-    held: Option<(Passed, Holds)>,
+    held: Option<Turn>,
 }
 
 impl Node {
@@ -42,9 +50,9 @@ impl Node {
         share: Share,
         holds: Holds,
     ) -> Result<Response, EtcdError> {
-        let now = self.clock.at(encoded.began);
-        let passed = self.turn(now, share.flow, share.cost + encoded.data.len() as u64).await?;
-        let mut write = UnderWay { node: self, encoded, held: Some((passed, holds)) };
+        let (now, id) = (self.clock.at(encoded.began), encoded.id);
+        let passed = self.turn(now, id, share.flow, share.cost + encoded.data.len() as u64).await?;
+        let mut write = UnderWay { node: self, encoded, held: Some(Turn { id, passed, holds }) };
         self.lifecycle.check_running()?;
         let answer = self.propose_until(write.encoded, Instant(now.0 + self.request_timeout.as_millis() as u64)).await;
         if let Some(held) = write.held.take() {
@@ -53,14 +61,15 @@ impl Node {
         answer
     }
 
-    fn release(self: &Arc<Node>, (passed, holds): (Passed, Holds), error: Option<EtcdError>) {
+    fn release(self: &Arc<Node>, Turn { id, passed, holds }: Turn, error: Option<EtcdError>) {
         self.end_turn(
+            id,
             passed,
             !matches!(error, Some(EtcdError::Timeout | EtcdError::Stopped | EtcdError::LeaderChanged)),
         );
         if let (Some(EtcdError::Timeout), Some(space)) = (error, holds.tenants) {
             let node = self.clone();
-            tokio::spawn(async move {
+            environment::spawn(async move {
                 for _ in 0..DOUBTFUL_TIMEOUTS {
                     if !matches!(node.confirm().await, Err(EtcdError::Timeout)) {
                         break;
@@ -74,11 +83,14 @@ impl Node {
 
 impl Drop for UnderWay<'_> {
     fn drop(&mut self) {
-        let Some(held) = self.held.take() else { return };
+        let Some(mut held) = self.held.take() else { return };
+        if mutation!(TimeoutFreesQuota) {
+            held.holds.tenants = None;
+        }
         let (node, id) = (self.node.clone(), self.encoded.id);
-        match (node.registries.current().resume(id), Handle::try_current()) {
-            (Some(answer), Ok(runtime)) => drop(runtime.spawn(async move { node.release(held, answer.await.err()) })),
-            _ => node.end_turn(held.0, false),
+        match node.registries.current().resume(id) {
+            Some(answer) => environment::spawn(async move { node.release(held, answer.await.err()) }),
+            None => node.end_turn(held.id, held.passed, false),
         }
     }
 }

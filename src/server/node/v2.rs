@@ -25,6 +25,7 @@ use tokio::sync::{mpsc, watch};
 use super::{Holds, Node};
 use crate::auth::caller::Caller;
 use crate::connection::limits::Account;
+use crate::environment;
 use crate::pool::blocking::Share;
 
 /// The number of events that may wait for a client, as in etcd.
@@ -139,11 +140,6 @@ fn event_bytes(event: &Event) -> usize {
     FIXED + event.key.len() + values.map(|value| value.len()).sum::<usize>()
 }
 
-/// The current time, in nanoseconds of Unix time.
-pub(crate) fn now_ns() -> i64 {
-    unix_ns(SystemTime::now())
-}
-
 pub(crate) fn unix_ns(time: SystemTime) -> i64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i64)
 }
@@ -167,7 +163,7 @@ impl Node {
                 old.join(", ")
             )));
         }
-        request.time = now_ns();
+        request.time = environment::unix_ns();
         let request = InternalRaftRequest { v2: Some(Box::new(request)), ..Default::default() };
         self.v2_check_space(&request).await.map_err(cluster_error)?;
         Ok(request)
@@ -206,7 +202,9 @@ impl Node {
     /// Receives what has changed in the tree. Called by the apply thread.
     pub(crate) fn v2_changed(&self, news: News) {
         let next = news.next_expiry;
-        self.v2.next_expiry.send_if_modified(|known| is_urgent(std::mem::replace(known, next), next, now_ns));
+        self.v2
+            .next_expiry
+            .send_if_modified(|known| is_urgent(std::mem::replace(known, next), next, environment::unix_ns));
         if news.notices.is_empty() {
             return;
         }

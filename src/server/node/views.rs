@@ -11,13 +11,15 @@ use lockstep_core::member::moments::{Moment, Moments};
 use lockstep_core::member::watch::Feed;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
+use lockstep_core::ports::clock::Clock;
 use lockstep_core::ports::clock::Instant;
-use lockstep_host::text::time;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::attachments::Attachments;
 use super::published::Published;
+use super::threads::RealClock;
 use super::watching::Watching;
+use crate::environment;
 
 pub(crate) struct Views {
     published: Published<View>,
@@ -28,7 +30,7 @@ pub(crate) struct Views {
     moments: Mutex<Moments>,
     doubts: Mutex<Doubts>,
     /// The zero of their monotonic clock.
-    began: std::time::Instant,
+    clock: RealClock,
     compaction_hashes: CompactionHashes,
 }
 
@@ -41,8 +43,8 @@ impl Views {
             watching,
             attachments: Attachments::default(),
             moments: Mutex::default(),
-            doubts: Mutex::new(Doubts::new(Reading { unix_ms: time::unix_ms(), now: Instant(0) })),
-            began: std::time::Instant::now(),
+            doubts: Mutex::new(Doubts::new(Reading { unix_ms: unix_ms(), now: Instant(0) })),
+            clock: RealClock::start(),
             compaction_hashes: CompactionHashes::default(),
         }
     }
@@ -63,7 +65,7 @@ impl Views {
     }
 
     pub(crate) fn read_clocks(&self) -> Reading {
-        Reading { unix_ms: time::unix_ms(), now: Instant(self.began.elapsed().as_millis() as u64) }
+        Reading { unix_ms: unix_ms(), now: self.clock.now() }
     }
 
     pub(crate) fn compaction_hashes(&self) -> &CompactionHashes {
@@ -120,4 +122,8 @@ impl Views {
         self.watching.iter().for_each(|watching| watching.stop());
         self.published.drop_reads();
     }
+}
+
+fn unix_ms() -> u64 {
+    environment::unix_ns() as u64 / 1_000_000
 }

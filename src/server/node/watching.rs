@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::leaderless::StreamTimer;
+use lockstep_core::member::watch::Step;
 use lockstep_core::member::watch::{
     Driver, Effect, Input, MaybeUnread, Response, StreamId, Subscriber, Totals, Watchers, What,
 };
@@ -29,6 +30,7 @@ use super::registry::{MAX_REGISTRIES, Registry};
 use super::threads::{Fatal, RealClock, spawn_task};
 use crate::auth::caller::Caller;
 use crate::connection::limits::Account;
+use crate::environment::{Observation, observe};
 use crate::node::Node;
 use crate::pool::workers::Workers;
 use crate::telemetry::Who;
@@ -67,6 +69,7 @@ struct State {
 /// Takes the effects of the machine.
 #[derive(Default)]
 struct Streams {
+    lane: usize,
     outboxes: HashMap<StreamId, Outbox>,
     opened: StreamId,
     is_catch_up_due: bool,
@@ -116,8 +119,12 @@ impl Watching {
         election_ms: u64,
         early_progress: Option<Duration>,
     ) -> Arc<Watching> {
-        let state =
-            State { subscriber, streams: Streams::default(), leaderless: StreamTimer::default(), is_stopped: false };
+        let state = State {
+            subscriber,
+            streams: Streams { lane, ..Streams::default() },
+            leaderless: StreamTimer::default(),
+            is_stopped: false,
+        };
         Arc::new(Watching {
             number: lane + 1,
             state: Mutex::new(state),
@@ -133,7 +140,7 @@ impl Watching {
     }
 
     /// Serves the watch streams of the calling thread until the runtime shuts down.
-    async fn run(self: Arc<Watching>, node: Arc<Node>) {
+    pub(crate) async fn run(self: Arc<Watching>, node: Arc<Node>) {
         let news = async {
             loop {
                 self.news.notified().await;
@@ -254,6 +261,10 @@ impl Watching {
         Served { totals: state.subscriber.watchers().totals(), sent_events, pending_events }
     }
 
+    pub(crate) fn inspect(&self, look: impl FnOnce(&Watchers)) {
+        look(self.state.lock().subscriber.watchers());
+    }
+
     /// Makes all streams check whether they may go on. Any thread may call this.
     pub(crate) fn wake_all(&self) {
         self.state.lock().streams.outboxes.values_mut().for_each(Outbox::wake);
@@ -341,7 +352,12 @@ impl State {
 }
 
 impl Driver for Streams {
-    fn perform(&mut self, _: &Watchers, effects: Vec<Effect>) {
+    fn begin(&mut self, step: Step<'_>) {
+        observe(|| Observation::WatchBegins { lane: self.lane, step });
+    }
+
+    fn perform(&mut self, watchers: &Watchers, effects: Vec<Effect>) {
+        observe(|| Observation::WatchPerforms { lane: self.lane, watchers, effects: &effects });
         for effect in effects {
             match effect {
                 Effect::Send { stream, response } => {

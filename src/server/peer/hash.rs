@@ -24,6 +24,7 @@ use super::conn::PeerUrl;
 use super::http::{Answer, collect};
 use super::identity::{Incompatible, X_ETCD_CLUSTER_ID, hex_value, text};
 use super::own::Peers;
+use super::stand_in;
 
 pub(super) const PATH: &str = "/members/hashkv";
 const MAX_REQUEST_BYTES: usize = 4 * 1024;
@@ -131,6 +132,9 @@ pub(super) async fn serve(shared: &Arc<Shared>, request: Request<Incoming>) -> R
 impl Peers<'_> {
     /// Asks a member for its hash. Tries its URLs one after the other, and returns the first hash that is its own.
     pub(crate) async fn hash_kv(self, member: &Member, revision: i64, limit: Duration) -> Result<PeerHash, HashError> {
+        if let Some(answer) = stand_in::ask(member.id, stand_in::Question::Hash { revision }, limit) {
+            return answer.await.unwrap_or_else(|| Err("no answer".to_owned())).map_err(HashError::Failed);
+        }
         let question = Question { revision, ..Question::default() };
         Ok(first_hash(self.dialer, Some((self, member.id)), &member.peer_urls, question, limit).await?.into_hash())
     }
@@ -144,6 +148,9 @@ impl Peers<'_> {
         kind: HashKind,
         limit: Duration,
     ) -> Option<(PeerHash, HashKind)> {
+        if let Some(answer) = stand_in::ask(voter.id, stand_in::Question::DataCheck { revision, kind }, limit) {
+            return answer.await.and_then(Result::<_, String>::ok).map(|hash| (hash, kind));
+        }
         let question =
             Question { revision, is_data_check: true, running: kind == HashKind::Running, ..Question::default() };
         let response = first_hash(self.dialer, Some((self, voter.id)), &voter.peer_urls, question, limit).await.ok()?;

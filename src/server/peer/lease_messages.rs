@@ -23,6 +23,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
 use super::lease::{self, LeaseAnswer, LeaseQuestion, SILENCE_LIMIT};
+use super::stand_in;
 use super::{Shared, Transport};
 
 pub(super) const X_LEASES: HeaderName = HeaderName::from_static("x-lockstep-leases");
@@ -78,6 +79,9 @@ impl Questions {
 impl Transport {
     /// Returns `None` if the leader must be asked by HTTP: it does not know these messages, or has not answered.
     pub(crate) async fn ask_about_lease(&self, leader: u64, question: LeaseQuestion) -> Option<LeaseAnswer> {
+        if let Some(answer) = stand_in::ask(leader, stand_in::Question::Lease(question), SILENCE_LIMIT) {
+            return Some(Box::pin(answer).await.unwrap_or(LeaseAnswer::NotReady));
+        }
         let (kind, id) = match question {
             LeaseQuestion::Renew { id } => (RENEW, id),
             // A long list of keys would delay the heartbeats.

@@ -80,6 +80,7 @@ pub(crate) mod repair;
 mod replaced;
 mod snapshot;
 mod snapshot_metrics;
+pub(crate) mod stand_in;
 mod status;
 mod stream_body;
 

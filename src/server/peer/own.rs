@@ -19,6 +19,7 @@ use super::conn::PeerUrl;
 use super::identity::{X_ETCD_CLUSTER_ID, parse_hex, text};
 use super::kept::Kept;
 use super::{border, older};
+use crate::environment;
 
 /// How a member reaches the other members of its cluster.
 #[derive(Clone, Copy)]
@@ -59,7 +60,11 @@ impl<'a> Peers<'a> {
 
     /// Asks the member with these peer URLs for its versions.
     pub(crate) async fn version(self, urls: &[String], limit: Duration) -> Result<Versions, ClusterError> {
-        let (own, last) = self.own_urls(urls, "the version", limit).await;
+        // No simulated member is an etcd, and nobody else is asked for a version.
+        let (own, last) = match environment::is_simulated() {
+            true => Default::default(),
+            false => self.own_urls(urls, "the version", limit).await,
+        };
         if own.is_empty() {
             return Err(ClusterError::NoAnswer { what: "the version", urls: urls.join(","), last });
         }

@@ -5,11 +5,17 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use crate::environment;
+
 const BEAT: Duration = Duration::from_millis(500);
 
 /// The beat that is nearest to this time.
 pub(crate) fn nearest(time: Instant) -> Instant {
     static FIRST_BEAT: LazyLock<Instant> = LazyLock::new(Instant::now);
+    // A simulation must not depend on when its program began.
+    if environment::is_simulated() {
+        return time;
+    }
     let latest = time + BEAT / 2;
     let past_beat = latest.saturating_duration_since(*FIRST_BEAT).as_nanos() % BEAT.as_nanos();
     latest - Duration::from_nanos(past_beat as u64)

@@ -5,18 +5,15 @@
 //! connection may take all turns that are free. Long reads have turns of their own, so a short one never waits for
 //! their end. Hashes of the store and other work have turns of their own, too, and take no thread from the reads.
 //!
-//! Dropping a [`BlockingJob`] cancels the job if it has not begun.
+//! Dropping a [`Task`] cancels the job if it has not begun.
 
 use std::cell::RefCell;
-use std::future::Future;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
 use lockstep_core::member::fair::Flow;
 use tokio::runtime::Handle;
-use tokio::task::{JoinError, JoinHandle};
 
 use super::turns::Turns;
+use crate::environment::Task;
 
 /// The reads at a time, for each core. Short ones often wait for the disk.
 const SHORT_READS: usize = 3;
@@ -39,7 +36,7 @@ thread_local! {
 
 /// The turns and the threads of a member. Clones share them.
 #[derive(Clone)]
-pub(super) struct Pool {
+pub(crate) struct Pool {
     /// For short and for long reads.
     reads: [Turns; 2],
     hashes: Turns,
@@ -56,13 +53,8 @@ pub(crate) struct Share {
     pub cost: u64,
 }
 
-/// A handle to a job that runs or waits in the queue. Awaiting the handle returns the result of the job. Dropping
-/// the handle cancels the job if it has not begun.
-#[derive(Debug)]
-pub(crate) struct BlockingJob<T>(JoinHandle<T>);
-
 impl Pool {
-    pub(super) fn for_cores(cores: usize) -> Pool {
+    pub(crate) fn for_cores(cores: usize) -> Pool {
         let cores = cores.min(MOST_CORES);
         let reads = [SHORT_READS, LONG_READS].map(|reads| Turns::new((reads * cores) as u64));
         let hashes = Turns::new(cores.div_ceil(CORES_PER_HASH) as u64);
@@ -75,63 +67,42 @@ impl Pool {
     }
 
     /// The jobs of the calling thread run here from now on.
-    pub(super) fn use_here(self) {
+    pub(crate) fn use_here(self) {
         POOL.set(self);
     }
 }
 
-pub(crate) fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> BlockingJob<T> {
+pub(crate) fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Task<T> {
     match POOL.with_borrow(|pool| pool.runtime.as_ref().map(|_| pool.others.clone())) {
         Some(turns) => run_with(turns, Share { flow: Flow::MEMBER, cost: 1 }, work),
         // The member's own jobs must not wait for one that hangs.
-        None => BlockingJob(tokio::task::spawn_blocking(work)),
+        None => Task::spawn_blocking(&Handle::current(), work),
     }
 }
 
-pub(crate) fn run_in_turn<T: Send + 'static>(
-    share: Share,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> BlockingJob<T> {
+pub(crate) fn run_in_turn<T: Send + 'static>(share: Share, work: impl FnOnce() -> T + Send + 'static) -> Task<T> {
     run_with(POOL.with_borrow(|pool| pool.reads[usize::from(share.cost > SHORT_COST)].clone()), share, work)
 }
 
 /// Runs work that may read the whole store to hash it. It waits only for other hashes, and only they wait for it.
-pub(crate) fn run_hash<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> BlockingJob<T> {
+pub(crate) fn run_hash<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Task<T> {
     run_with(POOL.with_borrow(|pool| pool.hashes.clone()), Share { flow: Flow::MEMBER, cost: 1 }, work)
 }
 
-fn run_with<T: Send + 'static>(
-    turns: Turns,
-    share: Share,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> BlockingJob<T> {
+fn run_with<T: Send + 'static>(turns: Turns, share: Share, work: impl FnOnce() -> T + Send + 'static) -> Task<T> {
     let runtime = POOL.with_borrow(|pool| pool.runtime.clone()).unwrap_or_else(Handle::current);
     // The job itself holds its turn, because it cannot be stopped when its client leaves.
     let start = move |turn| {
-        BlockingJob(runtime.spawn_blocking(move || {
+        Task::spawn_blocking(&runtime, move || {
             let _turn = turn;
             work()
-        }))
+        })
     };
     match turns.try_take(1) {
         Some(turn) => start(turn),
-        None => BlockingJob(tokio::spawn(async move {
+        None => Task::spawn(async move {
             let result = start(turns.take(share.flow, share.cost, 1).await).await;
             result.unwrap_or_else(|error| std::panic::resume_unwind(Box::new(error.to_string())))
-        })),
-    }
-}
-
-impl<T> Future for BlockingJob<T> {
-    type Output = Result<T, JoinError>;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(cx)
-    }
-}
-
-impl<T> Drop for BlockingJob<T> {
-    fn drop(&mut self) {
-        self.0.abort();
+        }),
     }
 }

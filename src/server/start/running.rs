@@ -7,7 +7,9 @@ use lockstep_core::ETCD_VERSION;
 use lockstep_core::member::apply::{Input as ApplyInput, Portions};
 use lockstep_core::member::driver::{self, Machines};
 use lockstep_core::member::fair;
+use lockstep_core::member::jobs::compactor::REVISION_INTERVAL_MS;
 use lockstep_core::member::leaderless::STREAM_ELECTIONS;
+use lockstep_core::member::lease;
 use lockstep_core::member::lease::min_ttl_s;
 use lockstep_core::member::membership::border::Border;
 use lockstep_core::member::membership::guard::{Guard, Local};
@@ -47,6 +49,7 @@ use crate::jobs::{
     replica, rivals, scrub, upkeep, v2_expiry, versions,
 };
 use crate::node::cluster_state::ClusterState;
+use crate::node::fairness::{Fairness, Gates};
 use crate::node::leases::Leases;
 use crate::node::lifecycle::Lifecycle;
 use crate::node::registries::Registries;
@@ -118,11 +121,8 @@ impl Running {
         let nonce = Nonce(random_seed());
         space::log_quota(config.quota_backend_bytes);
         let (member_id, cluster_id, epoch) = (booted.member_id, booted.cluster_id, booted.epoch);
-        let Machines { mut stages, feed, lanes } = Machines::build(
-            booted,
-            &machine_settings(config, nonce, watching::lanes(&workers)),
-            snapshots.driver.clone(),
-        );
+        let machine = machine_settings(config, nonce, watching::lanes(&workers));
+        let Machines { mut stages, feed, lanes } = Machines::build(booted, &machine, snapshots.driver.clone());
         let watching = watching::open_watching(lanes, clock, config.election_ms, config.early_progress);
         stages.log.append(config.archive.iter().map(archive::Setup::keep_all), &mut stages.first);
         let log = stages.log.wal().reader();
@@ -138,10 +138,11 @@ impl Running {
             telemetry: telemetry.clone(),
             dialer: dialer.clone(),
             mailbox: mailbox.clone(),
-            leases: Leases::new(config.election_ms, config.heartbeat_ms),
+            leases: Leases::new(lease::Settings::new(config.election_ms), machine.min_lease_ttl_s),
+            fairness: Fairness::new(Gates::default()),
             space: Space::new(config.quota_backend_bytes, config.db_path()),
             clock,
-            registries: Registries::open(&workers, &mailbox, clock, nonce.first_request_id(member_id, epoch)),
+            registries: Registries::open(machine.lanes, &mailbox, clock, nonce.first_request_id(member_id, epoch)),
             views: Views::new(applier.view(), feed, watching),
             cluster: ClusterState::new(
                 status,
@@ -298,7 +299,7 @@ impl Running {
             tokio::spawn(corruption::check_compactions(node.clone(), interval, self.stop_diverged.clone()));
         }
         if let Some(retention) = config.auto_compaction {
-            tokio::spawn(compactor::run(node.clone(), retention));
+            tokio::spawn(compactor::run(node.clone(), retention, REVISION_INTERVAL_MS));
         }
         if let Some(backups) = &self.backups {
             tokio::spawn(backups.clone().run());

@@ -23,8 +23,9 @@ use super::v2v3::EventStream;
 use super::{Api, allow, read_body};
 use crate::api::Permit;
 use crate::connection::limits::Account;
+use crate::environment;
 use crate::http::drain;
-use crate::node::v2::{Lost, Wanted, now_ns};
+use crate::node::v2::{Lost, Wanted};
 
 /// Go reads a form only up to this size.
 const MOST_FORM_BYTES: usize = 10 << 20;
@@ -102,7 +103,7 @@ async fn run(api: &Api, asked: Asked, account: Option<Account>, origin: (Parts, 
             let is_emulated = api.v3_keys.is_some();
             let (found, permit) = api.read(request.path, is_recursive, request.quorum || is_emulated).await?;
             let index = found.index;
-            let listing = Listing::new(found, is_recursive, is_emulated, now_ns());
+            let listing = Listing::new(found, is_recursive, is_emulated, environment::unix_ns());
             Ok(succeeded(api, StatusCode::OK, index, listed(listing, permit)))
         }
         _ => {
@@ -292,7 +293,7 @@ fn check(method: &Method, key: &[u8], form: &Form) -> Result<Asked, Error> {
         }
     }
     // As in Go, a TTL that is too long for a duration overflows.
-    let expiration = ttl_s.map_or(0, |s| now_ns().wrapping_add((s as i64).wrapping_mul(1_000_000_000)));
+    let expiration = ttl_s.map_or(0, |s| environment::unix_ns().wrapping_add((s as i64).wrapping_mul(1_000_000_000)));
     let request = V2Request {
         method: method.as_str().to_owned(),
         path: key,

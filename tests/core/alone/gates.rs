@@ -8,7 +8,7 @@ use lockstep_core::Mutation;
 use lockstep_core::member::fair::{Flow, Passed, Proposals, SMALL_BYTES, Ticket};
 use lockstep_core::ports::clock::Instant;
 use lockstep_sim::check::{Jury, Seen};
-use lockstep_sim::history::Turn;
+use lockstep_sim::facts::GateFact;
 use lockstep_sim::knobs::Knobs;
 use lockstep_sim::random::Random;
 
@@ -88,7 +88,7 @@ impl Gates {
         for _ in 0..random.between(1, 12) {
             self.writes += 1;
             let (lane, number) = (&mut self.lanes[usize::from(cost > SMALL_BYTES)], self.writes);
-            tell(&mut self.jury, Turn::Arrives { id: number, flow, cost, of_tenant: None });
+            tell(&mut self.jury, GateFact::Arrives { id: number, flow, cost });
             let entered = self.gates.enter(Instant(self.now_ms), flow, cost, || number);
             assert_eq!(entered.is_ok(), lane.waiting.is_empty() && lane.has_room(cost), "{cost} bytes of {flow:?}");
             match entered {
@@ -105,7 +105,7 @@ impl Gates {
             return;
         }
         let UnderWay { id, passed, cost, passed_ms, .. } = lane.under_way.remove(0);
-        tell(&mut self.jury, Turn::Leaves { id, is_applied });
+        tell(&mut self.jury, GateFact::Leaves { id, is_applied });
         self.gates.leave(Instant(now_ms), passed, is_applied);
         if is_applied {
             (lane.moved_ms, lane.returned_ms, lane.is_open) = (now_ms, now_ms, false);
@@ -120,7 +120,7 @@ impl Gates {
         let write = lane.waiting.remove(&number).expect("just found");
         assert_eq!(self.gates.withdraw(write.cost, write.ticket), Some(number));
         assert_eq!(self.gates.withdraw(write.cost, write.ticket), None);
-        tell(&mut self.jury, Turn::Leaves { id: number, is_applied: false });
+        tell(&mut self.jury, GateFact::Leaves { id: number, is_applied: false });
         self.admit();
     }
 
@@ -167,7 +167,7 @@ impl Lane {
     }
 
     fn pass(&mut self, jury: &mut Jury, (id, passed): (u64, Passed), cost: u64, now_ms: u64) {
-        tell(jury, Turn::Passes { id });
+        tell(jury, GateFact::Passes { id });
         if !self.is_open && self.used_bytes() == 0 {
             self.moved_ms = now_ms;
         }
@@ -195,7 +195,7 @@ impl Lane {
 }
 
 #[track_caller]
-fn tell(jury: &mut Jury, turn: Turn) {
+fn tell(jury: &mut Jury, turn: GateFact) {
     jury.show(&Seen::Turn { member: 1, turn: &turn });
 }
 

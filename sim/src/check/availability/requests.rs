@@ -12,6 +12,7 @@ use lockstep_core::sometimes;
 use super::duties::{Duties, Duty};
 use super::{HOPS, Scene};
 use crate::check::{Objection, Seen, object};
+use crate::facts::Fact;
 use crate::health::LinkState;
 use crate::history::Outcome;
 use crate::knobs::DAWDLE_MOST_US;
@@ -69,6 +70,14 @@ impl Requests {
             }
             Seen::RenewsAt { number, member, .. } => drop(self.open.insert((Kind::KeepAlive, *number), open(*member))),
             Seen::Renewed { number, .. } => self.answered((Kind::KeepAlive, *number), duties),
+            Seen::Within { fact: Fact::RenewalFails { number, why }, .. } => {
+                return self.failed((Kind::KeepAlive, *number), why, scene);
+            }
+            Seen::Within { fact: Fact::Throttled(number), .. } => {
+                for kind in [Kind::Write, Kind::Read] {
+                    self.open.remove(&(kind, *number));
+                }
+            }
             Seen::Answered { number, operation, outcome, .. } => {
                 let request = (kind(operation.is_read()), *number);
                 match outcome {

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use lockstep_core::member::apply::command::Command;
-use lockstep_core::member::apply::touched::Touch;
 use lockstep_core::member::apply::txn::is_readonly;
+use lockstep_core::member::fair::SMALL_BYTES;
+use lockstep_core::member::fair::work;
 use lockstep_core::member::fair::{SWEEP_KEYS, cost};
+use lockstep_core::member::tenants::Pace;
 use lockstep_core::mvcc::Size;
-use lockstep_core::ports::clock::Instant;
+use lockstep_core::mvcc::View;
 use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::compare::CompareTarget::{Lease, Value};
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
@@ -19,8 +21,8 @@ use super::log::State;
 use super::shape::{self, Part};
 use super::tenants::{growth, size};
 use crate::check::users::Access;
-use crate::history::Weighed;
-use crate::member::calls::{COMPARED_BYTES, COMPARED_KEYS};
+use crate::member::server::{COMPARED_BYTES, COMPARED_KEYS};
+use crate::member::{Paced, Weighed};
 
 /// A burst of one second, and a wait of 250 ms.
 const AHEAD_NS: u64 = 1_250_000_000;
@@ -36,18 +38,15 @@ pub(super) struct Rates {
 }
 
 impl Rates {
-    /// Counts a call, and returns whether it is to be refused, or else its wait in ms. Between the two bounds, the
+    /// Counts a request, and returns whether it is to be refused, or else its wait in ms. Between the two bounds, the
     /// member's decision holds.
-    pub(super) fn refuse(
-        &mut self,
-        (state, now): (&State, Instant),
-        (by, request): (&RequestHeader, &InternalRaftRequest),
-        is_refused: bool,
-    ) -> (bool, RangeInclusive<u64>) {
-        let Some((added_at, tenant)) = tenant_of(state, by, request) else { return (false, 0..=0) };
-        let (touches, mut least_ns, mut most_ns) = (touches(request), 0, 0);
-        let writes = touches.is_empty() || touches.iter().any(|touch| touch.writes());
-        let reads = !writes || touches.iter().any(|touch| !touch.writes() && !touch.keys().1.is_empty());
+    pub(super) fn refuse(&mut self, state: &State, paced: &Paced) -> (bool, RangeInclusive<u64>) {
+        let Paced { now, ref touches, pace: Pace { is_refused, .. }, is_patient, .. } = *paced;
+
+        let Some((added_at, tenant)) = tenant_of(state, paced) else { return (false, 0..=0) };
+        let (mut least_ns, mut most_ns) = (0, 0);
+        let writes = touches.is_empty() && paced.is_command || touches.iter().any(|(_, _, writes)| *writes);
+        let reads = !writes || touches.iter().any(|(_, is_range, writes)| !writes && *is_range);
         let now_ns = now.0 * 1_000_000;
         for (is_write, applies, rate) in [(false, reads, tenant.read_rate), (true, writes, tenant.write_rate)] {
             let Some(cost_ns) = 1_000_000_000u64.checked_div(rate).filter(|_| applies) else { continue };
@@ -59,6 +58,11 @@ impl Rates {
             least_ns = ahead_ns(self.least_ns.entry((*added_at, is_write)).or_default(), !is_refused).max(least_ns);
             let until_ns = self.most_ns.entry((tenant.name.clone(), is_write)).or_default();
             most_ns = ahead_ns(until_ns, !is_refused || reads && writes).max(most_ns);
+            // A contender asks again until it has its turn.
+            *until_ns += if is_patient && is_refused { cost_ns } else { 0 };
+        }
+        if is_patient {
+            return (is_refused, 0..=u64::MAX);
         }
         sometimes!(least_ns > AHEAD_NS, "judged: rate of a tenant");
         let [least_ms, most_ms] = [least_ns, most_ns].map(|ns| (ns.min(AHEAD_NS) / 1_000_000).saturating_sub(1_000));
@@ -66,8 +70,10 @@ impl Rates {
     }
 }
 
-/// Whether a write has the weight of its tenant, and is charged for the rows that it compares, keeps and returns.
-pub(super) fn is_charged(Weighed { request, charge, .. }: &Weighed, keys: &Keys, state: &State) -> bool {
+/// Whether a write is charged for the rows that it compares, keeps and returns.
+pub(super) fn is_charged(charge: &Weighed, view: &View, keys: &Keys, state: &State) -> bool {
+    let txn = charge.request.txn.as_ref().map(|txn| shape::unwrapped(txn).clone());
+    let request = &InternalRaftRequest { txn, ..charge.request.clone() };
     let live = |key: &[u8], end: &[u8]| keys.live(key, end, state.moment.revision).iter().map(size).sum::<Size>();
     let answer = shape::weigh(request, &|part| match part {
         Part::Range(range) if !range.count_only => {
@@ -89,11 +95,10 @@ pub(super) fn is_charged(Weighed { request, charge, .. }: &Weighed, keys: &Keys,
         Part::Put(_) | Part::Range(_) => Size { keys: 1, bytes: 0 },
     });
     let kept = growth(request, &|put| if put.ignore_value { live(&put.key, b"") } else { Size::default() }).bytes;
-    let tenant = request.header.as_ref().and_then(|by| tenant_of(state, by, request));
-    charge.weight == tenant.map_or(1, |(_, tenant)| tenant.weight.max(1))
-        && charge.cost >= cost::REQUEST + kept + rows.map(|rows| ROW_COST * rows.keys + rows.bytes).sum::<u64>()
-        && charge.rewritten_bytes == kept
-        && answer - charge.answer == Size::default()
+    let estimate = Command::of(request).and_then(|it| work::of_answer(view, it, work::Limits::DEFAULT).ok());
+    charge.cost >= cost::REQUEST + kept + rows.map(|rows| ROW_COST * rows.keys + rows.bytes).sum::<u64>()
+        && (charge.rewritten_bytes == kept || charge.cost <= SMALL_BYTES)
+        && answer - estimate.unwrap_or_default() == Size::default()
 }
 
 /// Whether a write compares or keeps more rows than it may.
@@ -116,19 +121,15 @@ pub(super) fn compares_too_much(request: &InternalRaftRequest, keys: &Keys, revi
         && (bytes_by_key.len() > COMPARED_KEYS.get() || bytes_by_key.values().sum::<usize>() > COMPARED_BYTES.get())
 }
 
-fn tenant_of<'a>(state: &'a State, by: &RequestHeader, request: &InternalRaftRequest) -> Option<&'a (u64, Tenant)> {
-    let of_key = |touch: Touch| {
-        let (key, access) = (touch.keys().0, if touch.writes() { Access::Write } else { Access::Read });
+pub(super) fn tenant_of<'a>(state: &'a State, Paced { user, by, touches, .. }: &Paced) -> Option<&'a (u64, Tenant)> {
+    let of_key = |&(ref key, _, writes): &(Vec<u8>, bool, bool)| {
+        let access = if writes { Access::Write } else { Access::Read };
+        // A member identifies the owner of a token again, if its login lasts.
+        let by = RequestHeader { auth_revision: if by.username.is_empty() { 0 } else { u64::MAX }, ..by.clone() };
         state
             .tenants
             .of_key(key)
-            .filter(|_| !state.users.is_on || state.users.require_range(by, access, key, b"").is_ok())
+            .filter(|_| !state.users.is_on || state.users.require_range(&by, access, key, b"").is_ok())
     };
-    state.tenants.of_user(&by.username).or_else(|| touches(request).into_iter().find_map(of_key))
-}
-
-fn touches(request: &InternalRaftRequest) -> Vec<Touch<'_>> {
-    let mut touches = Vec::new();
-    Command::of(request).inspect(|command| command.touches(&mut |touch| touches.push(touch)));
-    touches
+    state.tenants.of_user(user).or_else(|| touches.iter().find_map(of_key))
 }

@@ -44,6 +44,7 @@ pub(super) struct State {
 
 pub(super) struct Expected {
     pub index: u64,
+    pub user: String,
     pub result: Result<Response, EtcdError>,
     pub needs_space: bool,
     /// The revision of a physical compaction.
@@ -82,7 +83,16 @@ impl Log {
             state.id = request.header.as_ref().map_or(0, |header| header.id);
             let physical = request.compaction.filter(|compaction| compaction.physical && result.is_ok());
             let (needs_space, purges) = (shape::needs_space(&request), physical.map(|compaction| compaction.revision));
-            self.answers.insert(state.id, Expected { index, result, needs_space, purges });
+            self.answers.insert(
+                state.id,
+                Expected {
+                    index,
+                    user: request.header.map(|header| header.username).unwrap_or_default(),
+                    result,
+                    needs_space,
+                    purges,
+                },
+            );
         }
         self.states.push(state);
     }

@@ -10,7 +10,7 @@ use lockstep_core::member::auth::Identity;
 use lockstep_proto::etcdserverpb::{InternalAuthenticateRequest, InternalRaftRequest};
 
 use crate::check::{Objection, object};
-use crate::member::calls::Memory;
+use crate::member::Memory;
 
 /// All by the index of their entry.
 #[derive(Default)]
@@ -55,7 +55,8 @@ impl Logins {
             let has_ended = ended_at.is_some_and(|at| at <= applied)
                 || disables().any(|at| witnessed.contains(at) || !memory.auth.is_enabled());
             let lasts = !has_ended && witnessed.contains(index) && disables().next().is_none();
-            let has_token = memory.tokens.get(&(index - 1)).is_some_and(|(name, owner)| name == token && owner == user);
+            let has_token =
+                memory.tokens.get(&(index - 1)).is_some_and(|(name, owner)| name == token && **owner == **user);
             let keeps_login = memory.auth.keeps_login(Identity { user, revision: *revision });
             let place = if has_ended && (has_token || keeps_login) {
                 "ended login is accepted"

@@ -5,12 +5,13 @@
 //!   boot, after a snapshot, and at the end.
 //! * **Writes.** The answer to an entry is the model's, field by field. A member that applies the entry of its client
 //!   answers it. A physical compaction is answered after it has finished.
-//! * **Reads.** The answer is the model's at the index of its view. The view of a linearizable read has all that any
+//! * **Reads.** The answer is the model's at an index of its member. For a linearizable read, that has all that any
 //!   member had published when the read was sent. Only a compaction that has overtaken the read excuses it.
 //! * **Admission.** A call is refused without an entry if, and only if, the request or the member's state says so.
 //! * **Memory.** Whenever a call arrives, the member's users, logins, tenants and meters are the model's.
 //! * **Damage.** Only a member whose disk was damaged may lose an answer.
 
+mod admission;
 mod keys;
 mod limits;
 mod log;
@@ -22,20 +23,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use lockstep_core::member::apply::Response;
+use lockstep_core::member::apply::txn::is_readonly;
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::member::tenants::Tenants;
+use lockstep_core::member::tenants::history::{self, Space};
 use lockstep_core::mvcc::read::{RangeOptions, Read};
 use lockstep_core::mvcc::{Bucket, View};
-use lockstep_core::ports::clock::Instant;
-use lockstep_core::sometimes;
-use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::Entry;
 
+use self::admission::Admission;
 use self::keys::Moment;
 use self::log::Log;
+use self::log::{Expected, State};
 use super::{Checker, Objection, PerMember, Seen, object};
-use crate::history::{Operation, Outcome, Turn};
+use crate::facts::GateFact;
+use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
-use crate::member::calls::{Memory, TXN_OPS};
+use crate::member::{Memory, Paced, Weighed};
+use crate::ops::api::ApiAnswer;
 use crate::ops::{LeaseOp, OpAnswer};
 
 /// An objection shows so many characters before and after the first difference.
@@ -43,28 +49,55 @@ const CONTEXT: usize = 200;
 
 type Answer = Result<Response, EtcdError>;
 
-/// A step in which a member serves a request. `index` is what the member has applied at that time.
+/// A step in which a member serves a request.
 pub enum Served<'a> {
-    /// A call arrives at a member that has this in memory.
+    /// A `call` arrives at a member that has this in memory.
     Arrived(&'a Memory),
-    /// A call has passed the checks before its proposal or its read, or has failed them.
-    Checked { index: u64, by: &'a RequestHeader, request: &'a InternalRaftRequest, result: Result<(), EtcdError> },
-    /// The rights for a read were checked, once it had its view.
-    Cleared { index: u64, by: &'a RequestHeader, request: &'a InternalRaftRequest, result: Result<(), EtcdError> },
-    /// The call with this number was answered from a view, whose applied index is `viewed`.
-    Read { number: u64, viewed: u64, request: &'a InternalRaftRequest, result: &'a Answer },
-    /// The request with this id was answered, whoever has proposed it. `view` is the member's newest.
-    Replied { id: u64, result: &'a Answer, view: Option<&'a View>, is_damaged: bool },
+    /// `number` is that of the operation, if the request is one.
+    Paced {
+        number: Option<u64>,
+        paced: &'a Paced,
+    },
+    Weighed {
+        write: &'a Weighed,
+        view: &'a View,
+        tenants: &'a Tenants,
+        quota_bytes: u64,
+        is_swept: bool,
+    },
+    /// The stages have answered the proposal with this id.
+    Settled {
+        id: u64,
+    },
+    Answered(Answered<'a>),
+}
+
+/// A unary call and its answer.
+pub struct Answered<'a> {
+    pub(crate) number: u64,
+    /// The name in the certificate, or the user of the token.
+    pub(crate) user: &'a str,
+    /// If the call has a token: whether the member knew it at the arrival, and knows it now.
+    pub(crate) knows_token: Option<[bool; 2]>,
+    pub(crate) request: &'a InternalRaftRequest,
+    /// The id of its last proposal.
+    pub(crate) proposal: Option<u64>,
+    pub(crate) result: &'a Answer,
+    /// The member's newest.
+    pub(crate) view: Option<&'a View>,
+    /// Whether all large deletions were carried out, then and now.
+    pub(crate) is_swept: bool,
+    pub(crate) is_damaged: bool,
 }
 
 pub(super) struct Model {
     log: Log,
     has_quota: bool,
-    proposes_again: bool,
+
     of: PerMember<Process>,
     /// The highest index that any member has published.
     published: u64,
-    /// For each call and each `keys`: [`Model::published`], and its member's index, when it was sent.
+    /// For each operation: [`Model::published`], and its member's index, when it was sent.
     sent: BTreeMap<u64, (u64, u64)>,
 }
 
@@ -79,16 +112,16 @@ struct Process {
     witnessed: BTreeSet<u64>,
     rooms: Vec<tenants::Room>,
     rates: limits::Rates,
-    /// When the last call has arrived, whether deleted keys had stopped counting then, and its wait in ms.
-    arrival: (Instant, bool, u64),
+    /// The calls that the rates of their tenants have refused.
+    too_fast: BTreeSet<u64>,
     /// The ids of its clients' writes that have no answer, and whether the member has their entries.
     unanswered: BTreeMap<u64, bool>,
 }
 
 impl Model {
     pub(super) fn new(knobs: &Knobs) -> Model {
-        let (log, has_quota, proposes_again) = (Log::new(knobs), knobs.quota_bytes > 0, knobs.propose_again > 0);
-        Model { log, has_quota, proposes_again, of: PerMember::default(), published: 0, sent: BTreeMap::new() }
+        let (log, has_quota) = (Log::new(knobs), knobs.quota_bytes > 0);
+        Model { log, has_quota, of: PerMember::default(), published: 0, sent: BTreeMap::new() }
     }
 
     fn committed(&mut self, member: u64, entry: &Entry) {
@@ -132,116 +165,147 @@ impl Model {
         object("entry without an answer", format!("member {member} never answers its client's entry {}", owed.index))
     }
 
-    fn turn(&mut self, member: u64, turn: &Turn) -> Result<(), Objection> {
+    fn turn(&mut self, member: u64, turn: GateFact) {
         let process = self.of.of(member);
         match turn {
-            Turn::Weighed(write) => {
-                let Some(state) = self.log.at(write.index) else { return Ok(()) };
-                state.tenants.judge_write(member, write, (&self.log.keys, state.moment), &mut process.rooms)?;
-                if write.is_swept && !limits::is_charged(write, &self.log.keys, state) {
-                    let story = format!("member {member} at index {}: {:?}", write.index, write.charge);
-                    return object("wrong charge", story);
+            GateFact::Arrives { id, .. } => {
+                process.rooms.iter_mut().filter(|room| room.id == id).for_each(|room| room.is_certain = true)
+            }
+            GateFact::Passes { id } => _ = process.unanswered.insert(id, false),
+            GateFact::Leaves { id, is_applied } => {
+                process.rooms.retain(|room| room.id != id || !is_applied);
+                process.rooms.iter_mut().filter(|room| room.id == id).for_each(|room| room.is_certain = false);
+                if is_applied {
+                    process.unanswered.remove(&id);
                 }
             }
-            Turn::Passes { id } => _ = process.unanswered.insert(*id, false),
-            Turn::Leaves { id, is_applied } => {
-                process.rooms.retain(|room| room.id != *id);
-                if *is_applied {
-                    process.unanswered.remove(id);
-                }
-            }
-            _ => {}
+            GateFact::Tick(_) => {}
         }
-        Ok(())
     }
 
     fn served(&mut self, member: u64, served: &Served) -> Result<(), Objection> {
-        let Some(applied) = self.of.of(member).applied else { return Ok(()) };
+        let process = self.of.of(member);
+        let Some((index, state)) = process.applied.and_then(|index| Some((index, self.log.at(index)?))) else {
+            return Ok(());
+        };
         match *served {
             Served::Arrived(memory) => {
-                self.of.of(member).arrival = (memory.now, memory.is_swept, memory.pace.wait_ms);
-                let Some(state) = self.log.at(memory.index) else { return Ok(()) };
                 if !state.users.equals(&memory.auth) {
-                    let (index, found, users) = (memory.index, &memory.auth, &state.users);
-                    let story = format!("at index {index}, member {member} has {found:?}, not {users:?}");
+                    let story =
+                        format!("at index {index}, member {member} has {:?}, not {:?}", memory.auth, state.users);
                     return object("wrong users", story);
                 }
-                self.log.logins.judge(member, memory, &self.of.of(member).witnessed)?;
+                self.log.logins.judge(member, memory, &process.witnessed)?;
                 state.tenants.judge(member, memory, &self.log.keys, state.moment)
             }
-            Served::Checked { index, by, request, result } => {
-                let Some(state) = self.log.at(index) else { return Ok(()) };
-                let keeps_deleted = request.txn.as_ref().is_some_and(shape::keeps_deleted);
-                // A member may leave this refusal to the entry.
-                let lacks_space = !state.alarms.is_empty() && shape::needs_space(request);
-                let Process { rates, arrival: (now, is_swept, wait_ms), .. } = self.of.of(member);
-                let (is_too_fast, waits_ms) =
-                    rates.refuse((state, *now), (by, request), result == Err(EtcdError::TooManyRequests));
-                if is_too_fast == (result == Err(EtcdError::TooManyRequests)) && !waits_ms.contains(wait_ms) {
-                    return object("wrong wait", format!("member {member} waits {wait_ms} ms, not {waits_ms:?}"));
+            Served::Paced { number, paced } => {
+                let ((is_too_fast, waits_ms), pace) = (process.rates.refuse(state, paced), paced.pace);
+                process.too_fast.extend(number.filter(|_| pace.is_refused));
+                let weight = limits::tenant_of(state, paced).map_or(1, |(_, tenant)| tenant.weight.max(1));
+                same("wrong charge", || format!("the weight of a call at member {member}"), &paced.weight, &weight)?;
+                if is_too_fast == pace.is_refused && waits_ms.contains(&pace.wait_ms) {
+                    return Ok(());
                 }
-                let (mistake, has_excess) = (shape::mistake(request), result == Err(EtcdError::TooManyOps));
-                let is_too_long = request.txn.as_ref().is_some_and(|txn| shape::length(txn) > TXN_OPS.get());
-                let is_too_heavy = limits::compares_too_much(request, &self.log.keys, state.moment.revision);
-                sometimes!(is_too_heavy, "judged: work of a txn");
-                let expected = is_too_fast
-                    .then_some(EtcdError::TooManyRequests)
-                    .or((is_too_long && (has_excess || mistake.is_none())).then_some(EtcdError::TooManyOps))
-                    .or(mistake)
-                    .or_else(|| state.users.admit(by, request).err())
-                    .or((is_too_heavy || has_excess && !*is_swept).then_some(EtcdError::TooManyOps))
-                    .or(result.err().filter(|error| *error == EtcdError::NoSpace && lacks_space))
-                    .or(keeps_deleted.then_some(EtcdError::KeyNotFound));
-                let whose = || format!("the refusal of a call by member {member} at index {index}");
-                same("wrong admission", whose, &result.err(), &expected)
+                object(
+                    "wrong wait",
+                    format!("member {member} has {pace:?}, not {waits_ms:?} and a refusal: {is_too_fast}"),
+                )
             }
-            Served::Cleared { index, by, request, result } => {
-                let Some(state) = self.log.at(index) else { return Ok(()) };
-                let whose = || format!("a read of {:?} at member {member} at index {index}", by.username);
-                same("wrong rights", whose, &result, &state.users.permit(by, request, &BTreeMap::new()))
+            Served::Weighed { write, view, tenants, quota_bytes, is_swept } => {
+                let space = Space { quota_bytes, size_bytes: view.size_bytes() };
+                let history_bytes = tenants.all().map(|tenant| history::bytes_of(tenant)).collect();
+                let weighing = tenants::Weighing { write, index, is_swept, space, history_bytes };
+                state.tenants.judge_write(member, &weighing, (&self.log.keys, state.moment), &mut process.rooms)?;
+                if !is_swept || limits::is_charged(write, view, &self.log.keys, state) {
+                    return Ok(());
+                }
+                let Weighed { cost, rewritten_bytes, .. } = write;
+                let story = format!("member {member} at index {index}: cost {cost}, {rewritten_bytes} bytes rewritten");
+                object("wrong charge", story)
             }
-            Served::Read { number, viewed, request, result } => {
-                let read = self.read((member, applied), (number, viewed), request, result);
-                read.map_err(|wrong| Objection { story: format!("{}; operations: {number}", wrong.story), ..wrong })
+            Served::Settled { id } => {
+                process.unanswered.remove(&id);
+                Ok(())
             }
-            Served::Replied { id, result, view, is_damaged } => {
-                self.of.of(member).unanswered.remove(&id);
-                // A snapshot may have replaced the store later in the same step.
-                self.replied(member, id, result, view.filter(|view| view.applied_index() == applied), is_damaged)
+            Served::Answered(ref call) => {
+                let judged = self.call_answered((member, index), call);
+                judged.map_err(|wrong| Objection {
+                    story: format!("{}; operations: {}", wrong.story, call.number),
+                    ..wrong
+                })
             }
         }
     }
 
-    fn read(
-        &mut self,
-        (member, applied): (u64, u64),
-        (number, viewed): (u64, u64),
-        request: &InternalRaftRequest,
-        result: &Answer,
-    ) -> Result<(), Objection> {
-        let whose = || format!("operation {number} reads at index {viewed} of member {member}");
-        let (anywhere, here) = self.sent.get(&number).copied().unwrap_or_default();
-        let least = if shape::is_serializable(request) { here } else { anywhere };
-        if viewed < least {
-            return object("stale read", format!("{}, but {least} was published before it was sent", whose()));
+    fn call_answered(&mut self, (member, applied): (u64, u64), call: &Answered) -> Result<(), Objection> {
+        let (anywhere, here) = self.sent.remove(&call.number).unwrap_or_default();
+        let states = Vec::from_iter((here.min(applied)..=applied).filter_map(|index| self.log.at(index)));
+        let admission = Admission { call, states, keys: &self.log.keys, has_quota: self.has_quota };
+        let wrong =
+            |place, what: String| object(place, format!("member {member}, from index {here} to {applied}: {what}"));
+        let is_read = call.request.range.is_some() || call.request.txn.as_ref().is_some_and(is_readonly);
+        let is_too_fast = self.of.of(member).too_fast.remove(&call.number);
+        match (call.proposal, call.result) {
+            (None, Err(error)) if admission.allows(*error) => return Ok(()),
+            (None, Err(error)) if !is_read => return wrong("wrong admission", format!("a call is refused: {error}")),
+            _ => {}
         }
-        let [Some(then), Some(now)] = [viewed, applied].map(|index| Some(self.log.at(index)?.moment)) else {
-            return Ok(());
-        };
-        let expected = self.log.read(request, then);
-        let is_gone = |part: &shape::Part| match part {
-            shape::Part::Range(range) => (1..now.compacted).contains(&range.revision),
-            _ => false,
-        };
-        if expected.is_ok()
-            && *result == Err(EtcdError::Compacted)
-            && now.compacted > then.compacted
-            && shape::parts(request).iter().any(is_gone)
-        {
-            sometimes!("read of an old revision overtaken by a compaction");
+        if let Some(error) = admission.due().or(is_too_fast.then_some(EtcdError::TooManyRequests)) {
+            return wrong("wrong admission", format!("a call is not refused with `{error}`"));
+        }
+        let entry = call.proposal.and_then(|id| self.log.answers.get(&id));
+        if let Some(Expected { user, index, .. }) = entry.filter(|entry| !admission.may_be(&entry.user)) {
+            return wrong("wrong user", format!("entry {index} is that of {user:?}, not of {:?}", call.user));
+        }
+        if let Some(id) = call.proposal {
+            return self.replied(member, id, call.result, call.view, call.is_damaged);
+        }
+        let least = if shape::is_serializable(call.request) { here } else { anywhere };
+        let states = Vec::from_iter((least..=applied).rev().filter_map(|index| self.log.at(index)));
+        match call.result {
+            _ if states.is_empty() => wrong("stale read", format!("{least} was published before the call was sent")),
+            _ if is_read => self.read(member, states.iter().map(|state| state.moment).collect(), call),
+            Ok(Response::Alarm(list))
+                if states.iter().any(|it| list.alarms.iter().map(|alarm| &alarm.member_id).eq(&it.alarms)) =>
+            {
+                Ok(())
+            }
+            Ok(Response::TenantChanged(Err(why))) => {
+                let change = call.request.tenant_change.as_ref().expect("it was asked for");
+                let is_invalid = |state: &&State| tenants::Tenants::clone(&state.tenants).change(0, change).is_none();
+                if states.iter().any(is_invalid) {
+                    Ok(())
+                } else {
+                    wrong("wrong admission", format!("a change is refused: {why}"))
+                }
+            }
+            result => wrong("answer without an entry", format!("{result:?}")),
+        }
+    }
+
+    /// `moments` are those that the read may have seen, the newest first.
+    fn read(&mut self, member: u64, mut moments: Vec<Moment>, call: &Answered) -> Result<(), Objection> {
+        moments.dedup();
+        let revision = call.result.as_ref().ok().map(|response| ApiAnswer(response.clone().into()).revision());
+        let oldest = moments[moments.len() - 1].revision;
+        if revision.is_some_and(|revision| revision < oldest) {
+            return object(
+                "stale read",
+                format!("member {member} reads at {revision:?}, but {oldest} was published before"),
+            );
+        }
+        let newest = moments[0];
+        moments.retain(|moment| revision.is_none_or(|revision| revision == moment.revision));
+        if moments.iter().any(|moment| self.log.read(call.request, *moment) == *call.result) {
             return Ok(());
         }
-        same("wrong answer", whose, result, &expected)
+        let moment = moments.first().copied().unwrap_or(newest);
+        same(
+            "wrong answer",
+            || format!("member {member} reads at {moment:?}"),
+            call.result,
+            &self.log.read(call.request, moment),
+        )
     }
 
     fn replied(
@@ -253,7 +317,7 @@ impl Model {
         is_damaged: bool,
     ) -> Result<(), Objection> {
         // The member gives the write up, and leaves open whether it counts.
-        if self.proposes_again && matches!(result, Err(EtcdError::Timeout)) {
+        if matches!(result, Err(EtcdError::Timeout)) {
             return Ok(());
         }
         let Some(expected) = self.log.answers.remove(&id) else {
@@ -273,11 +337,12 @@ impl Model {
             // The model does not know the size of a store.
             (Err(EtcdError::NoSpaceLeft), Ok(_)) if self.has_quota && expected.needs_space => Ok(()),
             (Ok(Response::TenantChanged(Err(_))), Ok(Response::TenantChanged(Err(_)))) => Ok(()),
+            (Ok(Response::LoggedIn { index, .. }), Ok(Response::LoggedIn { index: due, .. })) if index == due => Ok(()),
             _ => same("wrong answer", whose, result, &expected.result),
         }
     }
 
-    /// Judges the plain reads, whose outcomes have only a part of the response.
+    /// Judges the keys of a lease, which the leader knows.
     fn answered(
         &mut self,
         number: u64,
@@ -285,28 +350,17 @@ impl Model {
         operation: &Operation,
         outcome: &Outcome,
     ) -> Result<(), Objection> {
-        let (sent, applied) = (self.sent.remove(&number), self.of.of(member).applied);
+        let sent = self.sent.get(&number).copied();
         let whose = || format!("operation {number} ({operation}) at member {member}");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         match (operation, outcome) {
-            (
-                Operation::Get { key, .. } | Operation::Range { key, .. },
-                Outcome::Read { revision, found, versions },
-            ) => {
-                let end = if let Operation::Range { end, .. } = operation { end.as_str() } else { "" };
-                let kvs = self.log.keys.live(key.as_bytes(), end.as_bytes(), *revision);
-                let expected =
-                    Vec::from_iter(kvs.iter().map(|kv| ((text(&kv.key), Some(text(&kv.value))), kv.version)));
-                let found = found.iter().cloned().zip(versions.iter().copied());
-                same("wrong answer", whose, &found.filter(|((_, value), _)| value.is_some()).collect(), &expected)
-            }
             (Operation::Lease(LeaseOp::Keys { lease }), Outcome::Answer { answer: OpAnswer::Keys(found), .. }) => {
-                let Some(((_, first), last)) = sent.zip(applied) else { return Ok(()) };
+                let Some((first, _)) = sent else { return Ok(()) };
                 let had_them = |state: &log::State| {
                     let newest = self.log.keys.histories(b"\0", b"\0", state.moment.revision).filter_map(<[_]>::last);
                     newest.filter(|kv| kv.lease == *lease).map(|kv| text(&kv.key)).eq(found.iter().cloned())
                 };
-                if (first..=last).rev().filter_map(|index| self.log.at(index)).any(had_them) {
+                if (first..=self.published).rev().filter_map(|index| self.log.at(index)).any(had_them) {
                     return Ok(());
                 }
                 object("wrong answer", format!("{} finds {found:?}, which the lease had at no time since", whose()))
@@ -339,13 +393,13 @@ impl Checker for Model {
                 let expected = self.log.keys.rows.remove(revision).unwrap_or_default();
                 same("wrong rows", || format!("revision {revision}"), events, &&expected[..])?;
             }
-            Seen::Asked { number, member, operation: Operation::Api(_) | Operation::Lease(_), .. } => {
+            Seen::Asked { number, member, .. } => {
                 self.sent.insert(*number, (self.published, self.of.of(*member).applied.unwrap_or_default()));
             }
             Seen::Answered { number, member, operation, outcome, .. } => {
                 self.answered(*number, *member, operation, outcome)?;
             }
-            Seen::Turn { member, turn } => self.turn(*member, turn)?,
+            Seen::Turn { member, turn } => self.turn(*member, **turn),
             Seen::Served { member, served } => self.served(*member, served)?,
             Seen::AtRest { status, view } => self.at_rest(status.id, view)?,
             _ => {}

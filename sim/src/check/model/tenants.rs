@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use lockstep_core::member::tenants::history;
+use lockstep_core::member::tenants::history::Space;
 use lockstep_core::mvcc::Size;
 use lockstep_core::mvcc::read::prefix_end;
 use lockstep_core::sometimes;
@@ -14,8 +15,8 @@ use lockstep_proto::mvccpb::KeyValue;
 use super::keys::{Keys, Moment};
 use super::shape::{self, Part};
 use crate::check::{Objection, object};
-use crate::history::Weighed;
-use crate::member::calls::Memory;
+use crate::member::Memory;
+use crate::member::Weighed;
 
 /// What a row of a tenant's history counts, beside its key and value.
 const ROW_BYTES: u64 = 40;
@@ -27,6 +28,8 @@ pub(super) struct Tenants(BTreeMap<String, (u64, Tenant)>);
 /// The room that a write under way takes of a tenant's quota. A member may count its puts as new keys.
 pub(super) struct Room {
     pub id: u64,
+    /// The write is at the gates or behind them. Before and after that, the member may still count it.
+    pub is_certain: bool,
     tenant: String,
     added_at: u64,
     least: Size,
@@ -35,7 +38,21 @@ pub(super) struct Room {
     row_bytes: (u64, u64),
 }
 
+/// A write, and the state in which its member has weighed it.
+pub(super) struct Weighing<'a> {
+    pub write: &'a Weighed,
+    pub index: u64,
+    pub is_swept: bool,
+    pub space: Space,
+    /// Of each tenant.
+    pub history_bytes: Vec<u64>,
+}
+
 impl Tenants {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(super) fn of_key(&self, key: &[u8]) -> Option<&(u64, Tenant)> {
         self.0.values().find(|(_, tenant)| tenant.prefixes.iter().any(|prefix| key.starts_with(prefix)))
     }
@@ -84,13 +101,14 @@ impl Tenants {
     pub(super) fn judge_write(
         &self,
         member: u64,
-        write: &Weighed,
+        write: &Weighing,
         (keys, now): (&Keys, Moment),
         rooms: &mut Vec<Room>,
     ) -> Result<(), Objection> {
-        let Weighed { id, index, fits, is_swept, space, .. } = *write;
+        let Weighing { index, is_swept, space, ref history_bytes, write } = *write;
+        let Weighed { id, fits, .. } = *write;
         let mut has_cause = false;
-        for ((added_at, tenant), history_bytes) in self.0.values().zip(&write.history_bytes) {
+        for ((added_at, tenant), history_bytes) in self.0.values().zip(history_bytes) {
             let whole = |put: &PutRequest| match tenant.prefixes.iter().any(|prefix| put.key.starts_with(prefix)) {
                 true => Size { keys: 1, bytes: (put.key.len() + put.value.len()) as u64 },
                 false => Size::default(),
@@ -108,7 +126,7 @@ impl Tenants {
                 (least.keys > 0 && tenant.max_keys > 0 && sum.keys > tenant.max_keys)
                     || (least.bytes > 0 && tenant.max_bytes > 0 && sum.bytes > tenant.max_bytes)
             };
-            let own = rooms.iter().filter(|room| room.added_at == *added_at);
+            let own = rooms.iter().filter(|room| room.added_at == *added_at && room.is_certain);
             let under_way = own.clone().map(|room| room.least).sum();
             sometimes!(exceeds(under_way), "judged: quota of a tenant");
             if fits && exceeds(under_way) {
@@ -145,7 +163,7 @@ impl Tenants {
             has_cause |= !is_swept || exceeds(under_way.clone().map(|room| room.most).sum());
             has_cause |= is_too_long(row_bytes + under_way.map(|room| room.row_bytes.1).sum::<u64>());
             let (tenant, added_at, row_bytes) = (tenant.name.clone(), *added_at, (least_bytes, row_bytes));
-            rooms.extend(fits.then_some(Room { id, tenant, added_at, least, most, row_bytes }));
+            rooms.extend(fits.then_some(Room { id, is_certain: false, tenant, added_at, least, most, row_bytes }));
         }
         if fits || has_cause {
             return Ok(());

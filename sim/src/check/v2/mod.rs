@@ -64,6 +64,8 @@ struct Asked {
     request: Option<u64>,
     /// The highest index that a client knew when the operation was sent.
     newest: u64,
+    /// The same for the answers of its member.
+    answered: u64,
 }
 
 /// What is known of a member since its start.
@@ -180,14 +182,14 @@ impl V2 {
         }
         let of = self.members.of(member);
         let newest = if ask.is_write() || ask.quorum { asked.newest } else { 0 };
-        let least = newest.max(of.answered);
+        let least = newest.max(asked.answered);
         if *index < least {
             let story = format!(
                 "operation {number} ({ask}) is answered as of index {index}, but {least} was known before it was asked"
             );
             return object_naming("stale answer", story, &[number]);
         }
-        of.answered = *index;
+        of.answered = of.answered.max(*index);
         self.newest = self.newest.max(*index);
         Ok(())
     }
@@ -309,8 +311,11 @@ impl Checker for V2 {
             Seen::Committed { entries, .. } => {
                 unseen(&mut self.committed, entries).iter().for_each(|entry| self.committed(entry))
             }
-            Seen::Asked { number, operation: Operation::V2(_), .. } => {
-                self.asked.insert(*number, Asked { request: None, newest: self.newest });
+            Seen::Asked { number, member, operation: Operation::V2(_), .. } => {
+                self.asked.insert(
+                    *number,
+                    Asked { request: None, newest: self.newest, answered: self.members.of(*member).answered },
+                );
             }
             Seen::Proposed { number, request } => {
                 if let Some(asked) = self.asked.get_mut(number) {

@@ -1,241 +1,248 @@
-//! The way of a call ([`ApiOp`]) through its member: identity, checks, proposal or view, rights, rows.
-//!
-//! Time passes before the rows are read, so that compactions, snapshots and changes of users overtake a call.
+//! The operations that are one unary call each: who sends them, and what the client makes of the answer.
 
-use std::sync::Arc;
-
-use lockstep_core::member::apply::kv::KvError;
-use lockstep_core::member::apply::{Response, txn};
-use lockstep_core::member::auth::Identity;
+use bytes::Bytes;
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::mvcc::View;
-use lockstep_core::ports::clock::Instant;
-use lockstep_core::{base64, sometimes};
-use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use lockstep_proto::etcdserverpb::{
+    AuthenticateResponse, InternalRaftRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+use prost::Message;
+use tonic::{Code, Status};
 
 use super::{Clients, refused};
-use crate::check::{Seen, Served};
+use crate::check::{Answered, Seen, Served};
 use crate::choices::Point;
-use crate::history::Outcome;
-use crate::member::calls::{Memory, Unread, identity};
-use crate::member::header;
-use crate::ops::api::{ApiOp, Proof};
-use crate::ops::user;
-use crate::world::events::What;
+use crate::grpc;
+use crate::history::{Operation, Outcome};
+use crate::knobs::DAWDLE_MOST_US;
+use crate::member::{Caller, Origin};
+use crate::ops::api::Proof;
+use crate::ops::{LeaseOp, OpAnswer, user};
+use crate::requests::leaves_it_open;
 use crate::world::site::{Failure, Site};
 
-/// So many in a thousand answers are read late, by up to one of these times.
+/// So many in a thousand `call`s wait at their member, by up to one of these times. So compactions, snapshots and
+/// changes of users overtake them.
 const LATE_PERMILLE: u64 = 300;
 const LATE_MOST_US: [u64; 4] = [5_000, 50_000, 300_000, 1_500_000];
+/// The same for plain reads.
+const DAWDLE_PERMILLE: u64 = 50;
+/// No login has this token.
+const UNKNOWN_TOKEN: &str = "unknown.0";
 
-/// A call that its member has admitted.
+/// What is known of a call under way.
+#[derive(Default)]
 pub(super) struct Call {
-    ask: ApiOp,
-    number: u64,
-    member: u64,
-    by: RequestHeader,
-    expires: Instant,
-    /// The request of a write, as it is proposed.
-    entry: InternalRaftRequest,
+    caller: Caller,
+    /// `None` for a question about a lease.
+    request: Option<InternalRaftRequest>,
+    /// Whether the member knew the token, and had swept all deletions, when the call arrived.
+    knew_token: bool,
+    was_swept: bool,
     /// The id of its last proposal.
-    proposed: Option<u64>,
-    unread: Unread,
+    proposal: Option<u64>,
+    /// That was applied, and has filled the store. The error has the text of a refusal, but the checkers must know.
+    exceeds_quota: bool,
 }
 
 impl Clients {
-    pub(super) fn call(&mut self, site: &mut Site, client: u64, ask: &ApiOp, timeout_ms: u64) -> Result<(), Failure> {
-        let (number, member) = (self.pending[&client].number, self.pending[&client].member);
-        let at = &site.machines[&member].member;
-        let mut memory = at.memory().expect("it runs");
-        let mut entry = InternalRaftRequest { header: identify(&memory, client, ask), ..ask.request().clone() };
-        memory.pace = entry.header.as_ref().and_then(|_| at.pace(&entry)).unwrap_or_default();
-        show(site, member, Served::Arrived(&memory))?;
-        let Some(by) = entry.header.clone() else {
-            sometimes!("token refused");
-            return self.answered(site, client, refused(EtcdError::InvalidAuthToken));
+    /// A client with the certificate of its own user.
+    pub(in crate::world) fn caller(&self, client: u64) -> Caller {
+        let certificate = Some(user::user(client).to_owned());
+        Caller { client, certificate, wants_leader: self.go.contains(&client), ..Caller::default() }
+    }
+
+    /// The checker of leases does not know who may renew or revoke a lease, so `root` does.
+    pub(in crate::world) fn caller_as_root(&self, client: u64) -> Caller {
+        Caller { certificate: Some("root".to_owned()), ..self.caller(client) }
+    }
+
+    pub(super) fn call(&mut self, site: &mut Site, client: u64) -> Result<(), Failure> {
+        let pending = &self.pending[&client];
+        let (mut caller, operation) = (self.caller(client), &pending.operation);
+        let request = match operation {
+            Operation::Api(ask) => {
+                caller.is_slow = ask.is_chunked;
+                match &ask.proof {
+                    Proof::Certificate(None) => {}
+                    Proof::Certificate(name) => caller.certificate.clone_from(name),
+                    Proof::Nothing => caller.certificate = None,
+                    Proof::Token(name) => {
+                        let token = self.tokens.get(name).map_or(UNKNOWN_TOKEN, String::as_str);
+                        (caller.certificate, caller.token) = (None, Some(token.to_owned()));
+                    }
+                }
+                Some(ask.request().clone())
+            }
+            Operation::Lock(ask) if ask.is_read() => Some(ask.read(&self.entries)),
+            Operation::Lock(ask) => match ask.request(&self.entries) {
+                Ok(request) => Some(request),
+                Err(why) => return self.answered(site, client, Outcome::Refused { error: why.to_owned() }),
+            },
+            Operation::Get { .. } | Operation::Range { .. } => {
+                Some(InternalRaftRequest { range: operation.range(), ..Default::default() })
+            }
+            _ => operation.request(),
         };
-        // Passwords are not checked here. As with a salt, each hash differs from all others.
-        let added = entry.auth_user_add.as_mut().map(|add| &mut add.hashed_password);
-        if let Some(hash) = added.or(entry.auth_user_change_password.as_mut().map(|new| &mut new.hashed_password)) {
-            *hash = base64::encode(&number.to_be_bytes());
+        if let Operation::Lease(LeaseOp::Revoke { .. } | LeaseOp::Left { .. }) = operation {
+            caller = self.caller_as_root(client);
         }
-        let at = &site.machines[&member].member;
-        let result = if memory.pace.is_refused { Err(EtcdError::TooManyRequests) } else { at.admit(&mut entry) };
-        show(site, member, Served::Checked { index: memory.index, by: &by, request: ask.request(), result })?;
-        if let Err(error) = result {
-            return self.answered(site, client, refused(error));
-        }
-        let expires = Instant(site.clock_of(member).0 + timeout_ms);
-        let call = Call { ask: ask.clone(), number, member, by, expires, entry, proposed: None, unread: Unread::Whole };
-        self.calls.insert(client, call);
-        let read_only = ask.request().txn.as_ref().filter(|txn| txn::is_readonly(txn));
-        match read_only.map(txn::is_serializable).or(ask.request().range.as_ref().map(|range| range.serializable)) {
-            Some(true) => {
-                let view = site.machine(member).member.view().expect("it runs");
-                return self.call_has_view(site, client, view, true);
+        let (path, message) = match (&request, operation) {
+            (Some(request), _) => grpc::call(request),
+            (None, Operation::Lease(ask)) => {
+                let question = LeaseTimeToLiveRequest { id: ask.lease(), keys: matches!(ask, LeaseOp::Keys { .. }) };
+                (grpc::TIME_TO_LIVE, question.encode_to_vec().into())
             }
-            Some(false) => {
-                self.expect_answer(client, member, site.machine(member).member.read(expires).expect("it runs"));
-                site.wake(member);
-            }
-            None => self.propose_call(site, client),
-        }
+            _ => unreachable!("{operation} is no unary call"),
+        };
+        let origin = Origin::Operation(pending.number);
+        site.at_server(pending.member, |server| server.call(origin, &caller, path, message));
+        self.calls.insert(client, Call { caller, request, ..Call::default() });
         Ok(())
     }
 
-    /// Only the first view of a read is read late, because a record has one delay for each operation.
-    pub(super) fn call_has_view(
-        &mut self,
-        site: &mut Site,
-        client: u64,
-        view: Arc<View>,
-        is_first: bool,
-    ) -> Result<(), Failure> {
-        let call = self.calls.get_mut(&client).expect("the client calls");
-        let Some(memory) = site.machine(call.member).member.memory() else { return Ok(()) };
-        call.renew(&memory);
-        let (by, request) = (&call.by, call.ask.request());
-        let result = memory.auth.may_touch(identity(by), call.ask.command());
-        show(site, call.member, Served::Cleared { index: memory.index, by, request, result })?;
-        if let Err(error) = result {
-            return self.answered(site, client, refused(error));
-        }
-        if call.ask.is_chunked {
-            call.unread = Unread::select(call.ask.command(), &view).unwrap_or_else(Unread::Failed);
-        }
-        let late_us = if is_first { late_us(site, call.number) } else { 0 };
-        site.after(1 + late_us, 0, 0, What::Look { client, number: call.number, view });
-        Ok(())
+    pub(in crate::world) fn is_api_call(&self, number: u64) -> bool {
+        self.client_of(number).is_some_and(|client| matches!(self.pending[&client].operation, Operation::Api(_)))
     }
 
-    /// The entry of a call was applied. `view` is the one that was published with a deferred answer.
-    pub(super) fn call_has_reply(
-        &mut self,
-        site: &mut Site,
-        client: u64,
-        result: &Result<Response, EtcdError>,
-        view: Option<Arc<View>>,
-    ) -> Result<(), Failure> {
-        let call = self.calls.get_mut(&client).expect("the client calls");
-        if let Ok(Response::Deferred(deferred)) = result {
-            // Otherwise the process has ended.
-            let Some(view) = view else { return Ok(()) };
-            call.unread = match call.ask.is_chunked {
-                true => Unread::outline(deferred).unwrap_or_else(Unread::Failed),
-                false => Unread::Deferred(deferred.clone()),
-            };
-            let late_us = late_us(site, call.number);
-            site.after(1 + late_us, 0, 0, What::Look { client, number: call.number, view });
+    /// The call of this operation has reached its service, and waits there for the first time.
+    pub(in crate::world) fn call_arrives(&mut self, site: &mut Site, number: u64, task: u64) -> Result<(), Failure> {
+        let Some((pending, call)) =
+            self.client_of(number).and_then(|it| self.pending.get(&it).zip(self.calls.get_mut(&it)))
+        else {
             return Ok(());
-        }
-        show_reply(site, call.member, call.proposed.expect("it is a write"), result)?;
-        if *result == Err(EtcdError::AuthOldRevision)
-            && site.machine(call.member).member.memory().is_some_and(|memory| call.renew(&memory))
-        {
-            sometimes!("write proposed again after a change of users");
-            self.propose_call(site, client);
-            return Ok(());
-        }
-        self.answered(site, client, self.pending[&client].operation.outcome(result))
-    }
-
-    /// Reads the rows of an answer.
-    pub(super) fn read_call(&mut self, site: &mut Site, client: u64, view: &View) -> Result<(), Failure> {
-        let call = self.calls.get_mut(&client).expect("the client calls");
-        let (number, member) = (call.number, call.member);
-        let is_renewed = |newest: &Arc<View>| call.proposed.is_none() && newest.applied_index() > view.applied_index();
-        let later = site.machines[&member].member.view().filter(is_renewed);
-        let read = std::mem::replace(&mut call.unread, Unread::Whole).read(call.ask.command(), view, later.as_deref());
-        if call.proposed.is_some() {
-            return self.call_has_reply(site, client, &read.map_err(|_| EtcdError::AnswerLost), None);
-        }
-        let result = match read {
-            Ok(response) => Ok(response),
-            Err(KvError::Refused(error)) => Err(error),
-            Err(KvError::Overtaken) => {
-                let Some(newest) = site.machine(member).member.view() else { return Ok(()) };
-                assert!(!std::ptr::eq(&*newest, view), "no compaction overtakes the newest view");
-                return self.call_has_view(site, client, newest, false);
-            }
-            Err(KvError::Storage(why)) => return self.read_failed(site, client, member, &why),
         };
-        let (viewed, request) = (view.applied_index(), call.ask.request());
-        show(site, member, Served::Read { number, viewed, request, result: &result })?;
-        let mut outcome = self.pending[&client].operation.outcome(&result);
+        let (member, is_api) = (pending.member, matches!(pending.operation, Operation::Api(_)));
+        (call.knew_token, call.was_swept) =
+            (knows_token(site, member, &call.caller), site.machines[&member].member.is_swept());
+        if is_api || pending.operation.is_read() {
+            let late_us = site.choices.choose(Point::Look { number }, |random| {
+                let (permille, most_us) = if is_api {
+                    (LATE_PERMILLE, *random.pick(&LATE_MOST_US))
+                } else {
+                    (DAWDLE_PERMILLE, DAWDLE_MOST_US)
+                };
+                random.delay_us(permille, most_us)
+            });
+            site.hold(member, task, late_us);
+        }
+        let memory = is_api.then(|| site.machines[&member].member.memory()).flatten();
+        memory.map_or(Ok(()), |memory| site.show(&Seen::Served { member, served: &Served::Arrived(&memory) }))
+    }
+
+    pub(in crate::world) fn call_proposes(
+        &mut self,
+        site: &mut Site,
+        number: u64,
+        id: u64,
+        entry: Bytes,
+    ) -> Result<(), Failure> {
+        let Some(client) = self.client_of(number) else { return Ok(()) };
+        // A write that exceeds the quota makes the member propose an alarm.
+        let asks_alarm = self.calls.get(&client).is_some_and(|call| call.request.iter().any(|it| it.alarm.is_some()));
+        if site.knobs.quota_bytes > 0 && !asks_alarm && grpc::decode::<InternalRaftRequest>(entry).alarm.is_some() {
+            return Ok(());
+        }
+        self.calls.entry(client).and_modify(|call| call.proposal = Some(id));
+        match self.pending[&client].operation {
+            Operation::V2(_) => site.show(&Seen::Proposed { number, request: id }),
+            _ => Ok(()),
+        }
+    }
+
+    pub(in crate::world) fn call_exceeds_quota(&mut self, id: u64) {
+        self.calls.values_mut().for_each(|call| call.exceeds_quota |= call.proposal == Some(id));
+    }
+
+    pub(in crate::world) fn call_answered(
+        &mut self,
+        site: &mut Site,
+        number: u64,
+        answer: Result<Bytes, Status>,
+    ) -> Result<(), Failure> {
+        let Some(client) = self.client_of(number) else { return Ok(()) };
+        let (call, pending) = (self.calls.remove(&client).expect("the client calls"), &self.pending[&client]);
+        let (member, operation) = (pending.member, pending.operation.clone());
+        let Some(request) = &call.request else {
+            let outcome = answer
+                .map(|answer| about_lease(&operation, grpc::decode(answer)))
+                .or_else(|status| failed(site, member, &status))?;
+            return self.answered(site, client, outcome);
+        };
+        if let (Some(login), Ok(answer)) = (&request.authenticate, &answer) {
+            self.tokens.insert(login.simple_token.clone(), grpc::decode::<AuthenticateResponse>(answer.clone()).token);
+            self.owners.insert(self.tokens[&login.simple_token].clone(), login.name.clone());
+        }
+        let result = match grpc::result(request, answer) {
+            Ok(Err(EtcdError::NoSpace)) if call.exceeds_quota => Err(EtcdError::NoSpaceLeft),
+            Ok(result) => result,
+            Err(status) => {
+                return failed(site, member, &status).and_then(|outcome| self.answered(site, client, outcome));
+            }
+        };
+        let knows_token =
+            call.caller.token.as_ref().map(|_| [call.knew_token, knows_token(site, member, &call.caller)]);
+        let user = call.caller.token.as_ref().map_or(call.caller.certificate.as_ref(), |token| self.owners.get(token));
+        let user = user.cloned().unwrap_or_default();
+        let machine = &site.machines[&member];
+        let (view, is_damaged) = (machine.member.view(), machine.may_fail() || machine.member.disk().crashed());
+        let served = Served::Answered(Answered {
+            number,
+            user: &user,
+            knows_token,
+            request,
+            proposal: call.proposal,
+            result: &result,
+            view: view.as_deref(),
+            is_swept: call.was_swept && machine.member.is_swept(),
+            is_damaged,
+        });
+
+        let mut outcome = match (&operation, &result) {
+            (Operation::Lock(ask), Ok(response)) if ask.is_read() => {
+                ask.found(response, ask.key().and_then(|key| self.entries.get(&key).copied()))
+            }
+            _ => operation.outcome(&result),
+        };
         // Other checkers take an answer with a revision for a write.
-        if let Outcome::Answer { revision, .. } = &mut outcome {
+        if let (Operation::Api(_), None, Outcome::Answer { revision, .. }) = (&operation, call.proposal, &mut outcome) {
             *revision = 0;
         }
-        self.answered(site, client, outcome)
-    }
-
-    /// Tells the member that the client of a write has left.
-    pub(super) fn give_up_call(&self, site: &mut Site, client: u64) {
-        if let Some(Call { member, proposed: Some(id), .. }) = self.calls.get(&client) {
-            site.machine(*member).member.give_up(*id);
-        }
-    }
-
-    fn propose_call(&mut self, site: &mut Site, client: u64) {
-        let call = self.calls.get_mut(&client).expect("the client calls");
-        let (member, now) = (call.member, site.clock_of(call.member));
-        let request = InternalRaftRequest { header: Some(call.by.clone()), ..call.entry.clone() };
-        let at = &mut site.machine(member).member;
-        let id = at.propose_in_turn(client, request, now, call.expires).expect("it runs");
-        at.leave_deferred(id);
-        call.proposed = Some(id);
-        self.expect_answer(client, member, id);
-        site.wake(member);
+        self.answered(site, client, outcome)?;
+        site.show(&Seen::Served { member, served: &served })
     }
 }
 
-impl Call {
-    /// Identifies the user again after a change of users, if its login lasts. Returns whether it did.
-    fn renew(&mut self, memory: &Memory) -> bool {
-        let lasts = self.by.auth_revision < memory.auth.revision() && memory.auth.keeps_login(identity(&self.by));
-        if lasts {
-            self.by.auth_revision = memory.auth.revision();
-        }
-        lasts
-    }
+fn knows_token(site: &mut Site, member: u64, caller: &Caller) -> bool {
+    caller
+        .token
+        .as_ref()
+        .zip(site.machine(member).member.server())
+        .is_some_and(|(token, server)| server.knows_token(token))
 }
 
-/// Shows the checkers the answer to any proposal.
-pub(super) fn show_reply(
-    site: &mut Site,
-    member: u64,
-    id: u64,
-    result: &Result<Response, EtcdError>,
-) -> Result<(), Failure> {
-    let machine = site.machine(member);
-    let (view, is_damaged) = (machine.member.view(), machine.may_fail() || machine.member.disk().crashed());
-    show(site, member, Served::Replied { id, result, view: view.as_deref(), is_damaged })
-}
-
-fn show(site: &mut Site, member: u64, served: Served) -> Result<(), Failure> {
-    site.show(&Seen::Served { member, served: &served })
-}
-
-/// `None` if the member does not know the token.
-fn identify(memory: &Memory, client: u64, ask: &ApiOp) -> Option<RequestHeader> {
-    let by = match &ask.proof {
-        _ if !memory.auth.is_enabled() || ask.request().authenticate.is_some() => Identity::default(),
-        Proof::Nothing => Identity::default(),
-        Proof::Certificate(name) => {
-            Identity { user: name.as_deref().unwrap_or(user::user(client)), revision: Identity::LASTING }
-        }
-        Proof::Token(token) => {
-            let (_, user) = memory.tokens.values().rfind(|(name, _)| name == token)?;
-            sometimes!("token accepted");
-            Identity { user, revision: memory.auth.revision() }
-        }
+fn about_lease(operation: &Operation, found: LeaseTimeToLiveResponse) -> Outcome {
+    let answer = match operation {
+        Operation::Lease(LeaseOp::Left { .. }) => OpAnswer::Left { ttl_s: found.ttl },
+        _ if found.granted_ttl == 0 => return refused(EtcdError::LeaseNotFound),
+        _ => OpAnswer::Keys(found.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect()),
     };
-    Some(header(0, by))
+    Outcome::Answer { revision: 0, answer }
 }
 
-fn late_us(site: &mut Site, number: u64) -> u64 {
-    site.choices.choose(Point::Look { number }, |random| {
-        let most_us = *random.pick(&LATE_MOST_US);
-        random.delay_us(LATE_PERMILLE, most_us)
+/// The outcome after an error. A read may fail only if the disk of its member is faulty.
+pub(in crate::world) fn failed(site: &Site, member: u64, status: &Status) -> Result<Outcome, Failure> {
+    let (machine, text) = (&site.machines[&member], status.message().to_owned());
+    Ok(match (EtcdError::from_message(&text), status.code()) {
+        (Some(error), _) if leaves_it_open(error) => Outcome::Unknown { why: text },
+        (Some(_), _) | (_, Code::FailedPrecondition) => Outcome::Refused { error: text },
+        (_, Code::DataLoss) if machine.may_fail() || machine.member.disk().crashed() => Outcome::Unknown { why: text },
+        (_, code) => {
+            let place = if code == Code::DataLoss { "a read fails" } else { "a call fails" };
+            return Err(Failure {
+                checker: "process",
+                place,
+                story: format!("member {member} answers {code:?}: {text}"),
+            });
+        }
     })
 }

@@ -8,25 +8,20 @@ mod calls;
 mod dispatch;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 
-use lockstep_core::member::auth::Identity;
 use lockstep_core::member::error::EtcdError;
-use lockstep_core::mvcc::View;
-use lockstep_core::mvcc::read::Error;
 
 use super::events::{Class, What};
 use super::site::{Failure, Site};
 use crate::check::Seen;
 use crate::history::{Operation, Outcome};
-use crate::knobs::{DAWDLE_MOST_US, Knobs};
+use crate::knobs::Knobs;
+use crate::member::Origin;
 use crate::ops::lock::Entries;
-use crate::ops::{LeaseOp, LockOp, OpAnswer, user};
+use crate::ops::{LeaseOp, LockOp, OpAnswer};
 use crate::random::{Purpose, Random};
 use crate::workload::{self, Work};
 
-/// How often (permille) a reader waits between receiving its view and reading from it.
-const DAWDLE_PERMILLE: u64 = 50;
 const NO_CONNECTION: &str = "connection refused";
 
 #[derive(Default)]
@@ -42,8 +37,10 @@ pub(super) struct Clients {
     again: BTreeMap<u64, Pending>,
     /// See [`Knobs::go_clients`].
     pub go: Vec<u64>,
-    /// (member, id of a request or read at this member) -> the client that waits for the answer.
-    waiting: BTreeMap<(u64, u64), u64>,
+    /// The token of each login, by the name that the login has given it.
+    tokens: BTreeMap<String, String>,
+    /// The user of each token.
+    owners: BTreeMap<String, String>,
     operations: u64,
     /// The create revisions of the clients' keys in rooms ([`crate::ops::lock`]), as the clients know them.
     entries: Entries,
@@ -57,16 +54,12 @@ struct Pending {
     number: u64,
     member: u64,
     operation: Operation,
-    /// The user that sends the operation, as the member has identified it.
-    by: Identity<'static>,
     /// The index of the workload that drew the operation; `None` for a scripted operation.
     work: Option<usize>,
     /// How often the operation may still be retried.
     retries: u64,
     /// The index of the operation in the timeline.
     span: usize,
-    /// The member holds the request back until an election has ended.
-    is_held: bool,
 }
 
 impl Clients {
@@ -101,109 +94,14 @@ impl Clients {
         site.script(site.now_us + pause_us, What::Ask { client });
     }
 
-    /// The client waits for the answer to a request or read with this id.
-    pub(super) fn expect_answer(&mut self, client: u64, member: u64, asked: u64) {
-        self.waiting.insert((member, asked), client);
-    }
-
-    /// The user that a member takes a client for.
-    pub(super) fn identify(&self, site: &Site, client: u64, member: u64) -> Identity<'static> {
-        let auth = site.machines.get(&member).map(|machine| machine.member.auth()).unwrap_or_default();
-        if auth.is_enabled() {
-            Identity { user: user::user(client), revision: auth.revision() }
-        } else {
-            Identity::default()
-        }
-    }
-
-    fn look_later(&mut self, site: &mut Site, client: u64, view: Arc<View>) -> Result<(), Failure> {
-        let Some(number) = self.pending.get(&client).map(|pending| pending.number) else { return Ok(()) };
-        if let Err(error) = self.may_look(site, client) {
-            return self.answered(site, client, refused(error));
-        }
-        let late_us = site.choices.choose(crate::choices::Point::Look { number }, |random| {
-            if random.permille(DAWDLE_PERMILLE) { random.below(DAWDLE_MOST_US) } else { 0 }
-        });
-        site.after(1 + late_us, 0, 0, What::Look { client, number, view });
-        Ok(())
-    }
-
-    /// Whether a client may read the keys of its pending operation from the member's newest view, or an older one.
-    fn may_look(&self, site: &Site, client: u64) -> Result<(), EtcdError> {
-        let Some(pending) = self.pending.get(&client) else { return Ok(()) };
-        let auth = site.machines[&pending.member].member.auth();
-        match &pending.operation {
-            Operation::Get { key, .. } => auth.may_read(pending.by, key.as_bytes(), b""),
-            Operation::Range { key, end, .. } => auth.may_read(pending.by, key.as_bytes(), end.as_bytes()),
-            Operation::Lock(ask) => {
-                let (first, end) = ask.contenders();
-                auth.may_read(pending.by, first.as_bytes(), end.as_bytes())
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Lets a client read from its view. If a compaction has removed data that the view needs, the client continues
-    /// with the member's newest view.
-    pub(super) fn look(&mut self, site: &mut Site, client: u64, number: u64, view: &View) -> Result<(), Failure> {
-        let Some(pending) = self.pending.get(&client).filter(|pending| pending.number == number) else {
-            return Ok(());
-        };
-        let member = pending.member;
-        let read = match &pending.operation {
-            Operation::Api(_) => return self.read_call(site, client, view),
-            Operation::Lock(ask) => ask.read(view, &self.entries),
-            operation => operation.read(view),
-        };
-        match read {
-            Ok(outcome) => self.answered(site, client, outcome),
-            Err(Error::Overtaken) => match site.machine(member).member.view() {
-                // This second read has no random delay. Its delay would be recorded for the same point as that of
-                // the first read, and a replay could not tell the two apart.
-                Some(view) => {
-                    // The view may be newer than the first check.
-                    if let Err(error) = self.may_look(site, client) {
-                        return self.answered(site, client, refused(error));
-                    }
-                    site.after(1, 0, 0, What::Look { client, number, view });
-                    Ok(())
-                }
-                None => Ok(()),
-            },
-            Err(error) => self.read_failed(site, client, member, &error.to_string()),
-        }
-    }
-
-    /// A read may fail only if the disk of its member is faulty.
-    fn read_failed(&mut self, site: &mut Site, client: u64, member: u64, error: &str) -> Result<(), Failure> {
-        if site.machine(member).may_fail() || site.machine(member).member.disk().crashed() {
-            return self.answered(site, client, Outcome::Unknown { why: format!("reading failed: {error}") });
-        }
-        let story = format!("client {client} at member {member}: {error}");
-        Err(Failure { checker: "process", place: "a read fails", story })
-    }
-
-    /// In a scenario without `go-clients`, a write stays until its deadline.
-    fn do_withdraw(&self) -> bool {
-        !self.go.is_empty()
-    }
-
     pub(super) fn time_out(&mut self, site: &mut Site, client: u64, number: u64) -> Result<(), Failure> {
-        if self.waits_for(client, number) {
-            self.give_up_call(site, client);
-            if self.do_withdraw() && !self.calls.contains_key(&client) {
-                for ((member, id), _) in self.waiting.iter().filter(|(_, waiting)| **waiting == client) {
-                    site.machine(*member).member.give_up(*id);
-                }
-            }
-            return self.answered(site, client, Outcome::Unknown { why: "timed out".into() });
-        }
-        Ok(())
+        let Some(pending) = self.pending.get(&client).filter(|pending| pending.number == number) else { return Ok(()) };
+        site.at_server(pending.member, |server| server.hang_up(Origin::Operation(number)));
+        self.answered(site, client, Outcome::Unknown { why: "timed out".into() })
     }
 
     /// Called when a member's process has ended. Its clients lose their connections and do not learn the outcome.
     pub(super) fn drop_client_connections(&mut self, site: &mut Site, member: u64) {
-        self.waiting.retain(|(at, _), _| *at != member);
         let here = self.pending.iter().filter(|(_, pending)| pending.member == member);
         for client in here.map(|(client, _)| *client).collect::<Vec<_>>() {
             let shown = self.answered(site, client, Outcome::Unknown { why: "connection lost".into() });
@@ -219,9 +117,14 @@ impl Clients {
         Ok(())
     }
 
-    /// Whether the client still waits for this operation.
-    pub(super) fn waits_for(&self, client: u64, number: u64) -> bool {
-        self.pending.get(&client).is_some_and(|pending| pending.number == number)
+    /// The client that still waits for this operation.
+    pub(super) fn client_of(&self, number: u64) -> Option<u64> {
+        self.pending.iter().find(|(_, pending)| pending.number == number).map(|(client, _)| *client)
+    }
+
+    /// What this client waits for, and at which member.
+    pub(super) fn operation_of(&self, client: u64) -> (u64, &Operation) {
+        (self.pending[&client].member, &self.pending[&client].operation)
     }
 
     fn tell_works(&mut self, site: &mut Site, tell: impl FnMut(&mut Box<dyn Work>)) {
@@ -257,7 +160,7 @@ impl Clients {
         let Some(mut pending) = self.pending.remove(&client) else { return Ok(()) };
         let Pending { number, member, ref operation, work, retries, span, .. } = pending;
         self.calls.remove(&client);
-        self.waiting.retain(|_, waiting| *waiting != client);
+
         site.trace.line(site.now_us, format_args!("client {client} is told #{number}: {outcome}"));
         let is_acknowledged = match &outcome {
             Outcome::Done { .. } | Outcome::Read { .. } => true,

@@ -1,7 +1,6 @@
 //! The part of the checker that judges each answer to a client.
 
 use bytes::Bytes;
-use lockstep_core::member::watch::What;
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{Error, Read, Revision};
 use lockstep_core::ports::clock::Instant;
@@ -12,6 +11,7 @@ use lockstep_proto::mvccpb::event::EventType;
 
 use super::ledger::{KEY_PREFIX, Ledger, Past, Truth, Writes};
 use crate::limits::LOST;
+use crate::ops::watch::Heard;
 use crate::random::{Purpose, Random};
 
 pub(super) const TTL_MS: u64 = 4_000;
@@ -143,11 +143,11 @@ impl Ledger {
     }
 
     /// The member has canceled the watch. Nobody compacts, except with a bump.
-    pub(super) fn ends_watch(&mut self, truth: &Truth, cursor: &mut Cursor, end: &What, view: &View) {
+    pub(super) fn ends_watch(&mut self, truth: &Truth, cursor: &mut Cursor, end: &Heard, view: &View) {
         match end {
-            What::Compacted(_) if cursor.past != truth.past => sometimes!("judged: fleet's watch after a recovery"),
-            What::Compacted(_) if view.after_skipped(cursor.revision) > cursor.revision => {}
-            What::Lost(_) if view.known_damage() > 0 => {}
+            Heard::Compacted(_) if cursor.past != truth.past => sometimes!("judged: fleet's watch after a recovery"),
+            Heard::Compacted(_) if view.after_skipped(cursor.revision) > cursor.revision => {}
+            Heard::Lost(_) if view.known_damage() > 0 => {}
             _ => self.object("a watch ends without a cause", &format!("answers {end:?}")),
         }
         *cursor = Cursor { past: truth.past.clone(), revision: view.rev() };

@@ -3,18 +3,21 @@
 
 use std::collections::BTreeMap;
 
-use lockstep_core::member::watch::{Response, What};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::clock::Instant;
+use lockstep_proto::etcdserverpb::WatchResponse;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
 use super::Scene;
 use super::answers::{Cursor, Lease, Write};
 use super::ledger::writes_in;
+use crate::grpc;
+use crate::member::{Caller, Origin, Told};
+use crate::ops::watch::Heard;
 
-const STREAM: u64 = 1;
+const STREAM: Origin = Origin::WatchStream(1);
 /// The client asks for a lease with one of so many writes.
 const WRITES_A_LEASE: u64 = 5;
 
@@ -84,17 +87,28 @@ impl Scene<'_> {
         self.check_replica(at, sent)
     }
 
-    pub(super) fn answer_watch(&mut self, at: u64, mut response: Response) -> Option<()> {
-        if let Err(error) = self.site.running_mut(at)?.1.read_events(&mut response) {
-            response.what = What::Lost(error.to_string());
-        }
-        let (view, mut cursor) = (self.running(at)?.view(), std::mem::take(&mut self.host(at).client.cursor));
-        match &response.what {
-            What::Events { events, .. } => {
-                self.host(at).client.served[2] = Some(self.now);
-                self.judge(at, |ledger, truth| ledger.tells(truth, &mut cursor, events.list()));
+    pub(super) fn answer_watch(&mut self, at: u64, told: Told) {
+        self.site.at_server(at, |server| server.read_on(STREAM));
+        match told {
+            Told::Messages(all) => all
+                .into_iter()
+                .map(grpc::decode)
+                .for_each(|response| _ = self.hear(at, &Heard::of(&response), &response)),
+            Told::End(status) => {
+                _ = self.hear(at, &Heard::Lost(status.message().to_owned()), &WatchResponse::default())
             }
-            What::Created | What::Progress => {}
+            _ => unreachable!("no answer on a stream"),
+        }
+    }
+
+    fn hear(&mut self, at: u64, heard: &Heard, response: &WatchResponse) -> Option<()> {
+        let (view, mut cursor) = (self.running(at)?.view(), std::mem::take(&mut self.host(at).client.cursor));
+        match heard {
+            Heard::Events => {
+                self.host(at).client.served[2] = Some(self.now);
+                self.judge(at, |ledger, truth| ledger.tells(truth, &mut cursor, &response.events));
+            }
+            Heard::Created | Heard::Progress => {}
             end => {
                 // The client lists its keys again.
                 self.say(at, format_args!("ends a watch: {end:?}"));
@@ -103,8 +117,6 @@ impl Scene<'_> {
             }
         }
         self.host(at).client.cursor = cursor;
-        let events = self.site.running_mut(at)?.1.watch_taken(STREAM, response.charge);
-        self.site.unhandled.extend(events.into_iter().map(|event| (at, event)));
         Some(())
     }
 
@@ -118,11 +130,11 @@ impl Scene<'_> {
         let start_revision = host.client.cursor.revision + 1;
         let create = WatchCreateRequest { key: vec![0], range_end: vec![0], start_revision, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let member = self.site.running_mut(at)?.1;
-        let mut events = member.close_watch(STREAM);
-        events.extend(member.open_watch(STREAM));
-        events.extend(member.watch_request(STREAM, request));
-        self.site.unhandled.extend(events.into_iter().map(|event| (at, event)));
+        self.site.at_server(at, |server| {
+            server.hang_up(STREAM);
+            server.open(STREAM, &Caller::default(), grpc::WATCH);
+            server.send(STREAM, &request);
+        });
         Some(())
     }
 }

@@ -21,6 +21,7 @@ use crate::fault::change::peer_url;
 use crate::limits::Circumstance;
 use crate::machine::Place;
 use crate::member::Event;
+use crate::member::Report;
 use crate::world::Simulation;
 use crate::world::events::What;
 use crate::world::naming::home;
@@ -96,8 +97,8 @@ impl Simulation {
     pub(in crate::world) fn pass_fleet(&mut self, at: u64, event: Event) -> Option<Event> {
         let Some(fleet) = &mut self.fleet else { return Some(event) };
         let mut scene = fleet.at(&mut self.site);
-        if let Event::Watch(told) = event {
-            scene.answer_watch(at, told.response);
+        if let Event::Server(Report::Tells(_, told)) = event {
+            scene.answer_watch(at, told);
             return None;
         }
         scene.see(at, &event);

@@ -9,6 +9,7 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use parking_lot::Mutex;
 
 use super::Owner;
+use crate::environment;
 
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 const PREFIX_LETTERS: usize = 16;
@@ -51,7 +52,7 @@ impl Kept {
 
     /// Keeps a token for this user, and returns it.
     pub(super) fn assign(&self, user: &str, prefix: &str, index: u64) -> String {
-        let now = Instant::now();
+        let now = environment::now();
         let mut state = self.state.lock();
         state.remove_expired(now, self.ttl);
         state.remove(index);
@@ -66,7 +67,7 @@ impl Kept {
 
     pub(super) fn owner(&self, token: &str) -> Option<Owner> {
         let (prefix, index) = parse(token)?;
-        let now = Instant::now();
+        let now = environment::now();
         let mut state = self.state.lock();
         // The time of the comparison must not tell how many letters of a guess are right.
         let is_right = |token: &&mut Token| {
@@ -144,7 +145,7 @@ pub(super) fn new_prefix() -> String {
     let mut prefix = String::with_capacity(PREFIX_LETTERS);
     while prefix.len() < PREFIX_LETTERS {
         let mut bytes = [0; PREFIX_LETTERS];
-        aws_lc_rs::rand::fill(&mut bytes).expect("the operating system provides random numbers");
+        environment::fill_random(&mut bytes);
         // 208 is the largest multiple of 52 in a byte. Without larger bytes, all letters are equally frequent.
         let usable = bytes.iter().filter(|byte| **byte < 208).map(|byte| char::from(LETTERS[usize::from(byte % 52)]));
         prefix.extend(usable.take(PREFIX_LETTERS - prefix.len()));

@@ -64,7 +64,7 @@ impl ApplyThread {
 
     pub(super) fn run(mut self, inbox: Receiver<ToApply>, first: Vec<Output>) {
         first.into_iter().for_each(|output| self.wires.deliver(output));
-        self.wires.node.registries.wake();
+        self.wires.node.end_step_of_apply();
         let mut timer = CommitTimer::new(self.pace.commit.as_millis() as u64);
         let mut compact_at = None;
         let mut waiting = Vec::new();
@@ -110,10 +110,7 @@ impl ApplyThread {
                         passages.applied(replies, started);
                     }
                 }
-                Output::Clients(Notice::Installed(_)) => {
-                    self.compacting_since = None;
-                    self.wires.node.registries.skipped_entries();
-                }
+                Output::Clients(Notice::Installed(_)) => self.compacting_since = None,
                 Output::Clients(Notice::Publish { view, .. }) => {
                     has_published = true;
                     if view.compact_rev() > self.compact_rev {
@@ -125,7 +122,7 @@ impl ApplyThread {
             }
             self.wires.deliver(output);
         }
-        self.wires.node.registries.wake();
+        self.wires.node.end_step_of_apply();
         has_published
     }
 

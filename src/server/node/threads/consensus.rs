@@ -50,7 +50,7 @@ impl steps::Machine for Machine {
             self.stage.set_ailment(node.ailment().is_some());
             inputs.push(ToConsensus::Input(Input::Tick));
         }
-        // The node learns its standing and the progress of all members at every tick and after every membership change.
+
         let shows_progress = |message| matches!(message, &ToConsensus::Input(Input::Tick | Input::ConfChange(_)));
         let shows_progress = inputs.iter().any(shows_progress);
         if inputs.iter().any(|message| matches!(message, ToConsensus::Input(Input::Tick | Input::Unreachable(_)))) {
@@ -58,21 +58,12 @@ impl steps::Machine for Machine {
         }
         self.stage.step(node.now(), inputs.drain(..), &mut self.out);
         self.out.drain(..).for_each(|output| self.wires.deliver(output));
-        let consensus = self.stage.consensus();
-        node.cluster.set_status(consensus.status(), self.stage.recent_leader());
+        node.end_step_of_consensus(&self.stage);
         if tick.is_some() {
-            self.wires.network.tick(consensus.status().leader);
+            self.wires.network.tick(self.stage.consensus().status().leader);
         }
         if shows_progress {
-            node.cluster.set_followers(
-                consensus.progress(),
-                consensus.damaged_followers(),
-                self.stage.commits_directly(),
-            );
-            node.cluster.set_standing(consensus.standing());
-            node.update_diversion();
-            let [tick_ms, unnoticed_ms] = [self.tick, node.request_timeout].map(|time| time.as_millis() as u64);
-            node.views.doubts().tick(node.views.read_clocks().now, consensus.status(), tick_ms, unnoticed_ms);
+            node.take_progress(&self.stage, self.tick);
         }
     }
 

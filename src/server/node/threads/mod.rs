@@ -60,6 +60,7 @@ use self::consensus::Machine;
 use self::log::LogThread;
 use self::wires::Wires;
 use super::leases;
+use crate::environment;
 use crate::node::Node;
 
 /// The machine's monotonic clock, in milliseconds since the process started.
@@ -70,7 +71,7 @@ pub(crate) struct RealClock {
 
 impl RealClock {
     pub(crate) fn start() -> RealClock {
-        RealClock { start: StdInstant::now() }
+        RealClock { start: environment::now() }
     }
 
     fn real(&self, time: Instant) -> StdInstant {
@@ -84,7 +85,7 @@ impl RealClock {
 
 impl Clock for RealClock {
     fn now(&self) -> Instant {
-        self.at(StdInstant::now())
+        self.at(environment::now())
     }
 }
 
@@ -119,6 +120,12 @@ pub(crate) fn mailbox() -> (Mailbox, Inbox) {
     let (to_apply, apply) = queue();
     let steps = Arc::new(Steps::new(consensus));
     (Mailbox { consensus: to_consensus, steps, apply: to_apply, arriving: Arc::default() }, Inbox(apply))
+}
+
+/// A mailbox whose messages the caller takes to the stages.
+pub(crate) fn mailbox_without_threads() -> (Mailbox, Receiver<ToConsensus>, Receiver<ToApply>) {
+    let ((mailbox, Inbox(apply)), (consensus, inbox)) = (mailbox(), queue());
+    (Mailbox { consensus, ..mailbox }, inbox, apply)
 }
 
 impl Mailbox {

@@ -17,10 +17,7 @@ pub(super) fn run(node: &Node, running: Receiver<Infallible>) {
     node.telemetry.load.begin_period();
     let mut period_ends = StdInstant::now() + load::PERIOD;
     while running.wait(StdInstant::now() + TICK).is_ok() {
-        node.registries.expire();
-        node.fairness.tick(node.now());
-        node.tick_leases();
-        node.views.watching().iter().for_each(|watching| watching.wake_for_tick(node));
+        node.tick();
         if StdInstant::now() >= period_ends {
             node.telemetry.load.begin_period();
             period_ends = StdInstant::now() + load::PERIOD;

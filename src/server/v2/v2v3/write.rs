@@ -22,7 +22,7 @@ use tonic::Request;
 
 use super::{V3Keys, image, index, refused};
 use crate::auth::caller::Caller;
-use crate::node::v2::now_ns;
+use crate::environment;
 
 /// A path can have this many names, including the one of the root. With `--max-txn-ops` at its default, etcd has the
 /// same limit.
@@ -246,7 +246,7 @@ impl V3Keys {
     /// The name that etcd gives to a node that a POST creates. It is the time as Go prints it, with the seconds since
     /// the process started: `2026-12-20 15:11:02.346821074 +0000 UTC m=+2.152731187`.
     fn time_as_name(&self) -> String {
-        let time = v2::time(now_ns()).replace('T', " ").replace('Z', "");
+        let time = v2::time(environment::unix_ns()).replace('T', " ").replace('Z', "");
         let running = self.started.elapsed();
         format!("{time} +0000 UTC m=+{}.{:09}", running.as_secs(), running.subsec_nanos())
     }

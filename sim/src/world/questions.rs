@@ -1,0 +1,39 @@
+//! Carries a member's questions about leases and hashes to a peer, and the answers back. A question is dropped with its
+//! event, and then its member sees a broken connection.
+
+use lockstep_core::sometimes;
+use lockstep_server::environment::Parcel;
+use tokio::sync::oneshot;
+
+use super::events::What;
+use super::site::Site;
+
+/// A connection whose packets are lost breaks after this time.
+const SILENCE_US: u64 = 60_000_000;
+
+pub(super) struct Question {
+    /// The machine that asks.
+    pub asker: u64,
+    /// The question, and on the way back its answer.
+    pub parcel: Parcel,
+    pub answer: oneshot::Sender<Parcel>,
+}
+
+pub(super) fn ask(site: &mut Site, peer: u64, question: Question) {
+    let (from, to) = (question.asker, site.home_of(peer));
+    if site.is_up(to) && site.id_at(to) == peer && !site.network.is_cut(from, site.via(from, to).unwrap_or(to)) {
+        sometimes!("question passed on to a peer");
+        match site.way_through_us(from, site.via(from, to), to) {
+            Some(way_us) => site.after(way_us, to, site.boot_of(to), What::PeerAsks(question)),
+            None => site.after(SILENCE_US, 0, 0, What::Silence(question)),
+        }
+    }
+}
+
+pub(super) fn answer(site: &mut Site, from: u64, question: Question) {
+    let to = question.asker;
+    match site.way_through_us(from, site.via(to, from), to) {
+        Some(way_us) => site.after(way_us, to, 0, What::PeerAnswers(question)),
+        None => site.after(SILENCE_US, 0, 0, What::Silence(question)),
+    }
+}
