@@ -13,6 +13,7 @@
 //!
 //! A reading depends only on the virtual time and the faults before it, never on who reads the clock or how often.
 
+use lockstep_core::member::skip;
 use lockstep_core::ports::clock::Instant;
 
 /// The reading at the start of a run. It is greater than any offset by which a fault sets a clock back, so that
@@ -25,8 +26,7 @@ const FASTEST_PERMILLE: i64 = 10_000;
 /// The wall clock that belongs to a reading of the monotonic clock, in nanoseconds of Unix time. The v2 API expires its
 /// keys by wall clocks.
 pub fn unix_ns(reading: Instant) -> i64 {
-    const START_S: i64 = 1_700_000_000;
-    START_S * 1_000_000_000 + reading.0 as i64 * 1_000_000
+    (skip::EPOCH_MS + reading.0) as i64 * 1_000_000
 }
 
 /// A monotonic clock that faults can alter.

@@ -195,6 +195,10 @@ knobs! {
     auto_compaction_revisions = 0,
     /// The interval of the leader's two checks for corruption, and of each member's comparison; 0: there are no checks.
     corrupt_check_ms = 0,
+    /// `--data-check-interval`, unless `corrupt_check_ms` is set. A member also compares after each start and election.
+    data_check_ms = 0,
+    /// `--initial-election-tick-advance`
+    tick_advance = 0,
 
     /// `--archive-interval`; 0: there is no archive.
     /// Half of the long runs have one.
@@ -392,8 +396,18 @@ impl Knobs {
     }
 
     /// Switches on what a server has on by default. Sizes and intervals stay, which are scaled down for short runs.
-    pub(crate) fn with_server_defaults(self) -> Knobs {
-        Knobs { early_election: 1, propose_again: 1, relay: 1, auto_repair: 1, publish: 1, strict_reconfig: 1, ..self }
+    pub fn with_server_defaults(self) -> Knobs {
+        Knobs {
+            early_election: 1,
+            propose_again: 1,
+            relay: 1,
+            auto_repair: 1,
+            publish: 1,
+            strict_reconfig: 1,
+            data_check_ms: 3_600_000,
+            tick_advance: 1,
+            ..self
+        }
     }
 
     /// The numeric knobs whose values differ from those of `usual`.

@@ -36,6 +36,7 @@ pub trait Environment {
     fn unix_ns(&self) -> i64;
     fn fill_random(&self, bytes: &mut [u8]);
     fn store_file_bytes(&self) -> u64;
+    fn connected_peers(&self) -> Vec<u64>;
     /// The sender is dropped if the connection fails.
     fn ask_peer(&self, peer: u64, question: Parcel, answer: oneshot::Sender<Parcel>);
     fn observe(&self, observation: Observation<'_>);

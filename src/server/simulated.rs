@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, Request, Response};
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, LocalBoxFuture};
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt};
 use lockstep_core::member::auth::Auth;
@@ -19,6 +19,7 @@ use lockstep_core::member::fair::{Flow, work};
 use lockstep_core::member::jobs::hashes::CompactionHashes;
 use lockstep_core::member::leaderless::STREAM_ELECTIONS;
 use lockstep_core::member::lease;
+use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::tenants::Tenants;
 use lockstep_core::member::v2;
 use lockstep_core::member::watch::{Feed, Subscriber, Watchers};
@@ -41,7 +42,9 @@ use crate::connection::app::{App, Pings};
 use crate::connection::limits::Account;
 use crate::environment::{self, Environment, Parcel};
 use crate::jobs::compactor::{self, Retention};
-use crate::jobs::{alarms, corruption, data_check, defrag, quota, v2_expiry};
+use crate::jobs::{
+    alarms, cluster_version, corruption, data_check, defrag, first_election, quota, skip, v2_expiry, versions,
+};
 use crate::node::cluster_state::ClusterState;
 use crate::node::fairness::{Fairness, Gates};
 use crate::node::leases::{self, Leases};
@@ -90,12 +93,15 @@ pub struct Jobs {
     pub auto_compaction: Option<(Retention, u64)>,
     pub corrupt_check: Option<Duration>,
     pub data_check: Option<Duration>,
+    pub advances_election_ticks: bool,
 }
 
 pub struct Server {
     node: Arc<Node>,
     app: App,
     pool: Pool,
+    transport: peer::Transport,
+    election_ticks: u64,
     heartbeat: Duration,
     to_consensus: Receiver<ToConsensus>,
     to_apply: Receiver<ToApply>,
@@ -103,6 +109,14 @@ pub struct Server {
 
 /// The events of a watch of the v2 API. `None` says that some are lost.
 pub type V2Events = BoxStream<'static, Option<Arc<v2::Event>>>;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Startup {
+    /// The member has applied its own publication.
+    Published,
+    /// A new history has skipped its revisions, too.
+    Serves,
+}
 
 /// The zero of a process's clock.
 pub struct Epoch(RealClock);
@@ -174,12 +188,14 @@ impl Server {
             telemetry,
         }));
         let (transport, tick) = (no_peers(&node), settings.heartbeat);
-        let reconfigure = Reconfigure { node: node.clone(), transport, strict: true, max_learners: 1, tick };
+        let reconfigure =
+            Reconfigure { node: node.clone(), transport: transport.clone(), strict: true, max_learners: 1, tick };
         let services = api::services(node.clone(), Arc::new(reconfigure), settings.max_txn_ops);
         let app = App::of_services(services.direct, services.router, axum::Router::new(), Pings::Unlimited);
         let mut pool = Pool::for_cores(usize::MAX);
         pool.runtime = Some(Handle::current());
-        Server { node, app, pool, heartbeat: settings.heartbeat, to_consensus, to_apply }
+        let election_ticks = settings.election_ms / tick.as_millis() as u64;
+        Server { node, app, pool, transport, election_ticks, heartbeat: settings.heartbeat, to_consensus, to_apply }
     }
 
     /// The calls until the next one of these come from the thread that serves this lane, which counts from 1, or
@@ -202,6 +218,10 @@ impl Server {
     pub fn jobs(&self, jobs: Jobs, give_up: Fatal) -> Vec<BoxFuture<'static, ()>> {
         let node = || self.node.clone();
         let optional = [
+            jobs.advances_election_ticks.then(|| {
+                first_election::advance(node(), self.transport.clone(), self.heartbeat, self.election_ticks, true)
+                    .boxed()
+            }),
             jobs.auto_defrag.then(|| defrag::run(node(), false).boxed()),
             jobs.auto_compaction.map(|(retention, interval_ms)| compactor::run(node(), retention, interval_ms).boxed()),
             jobs.corrupt_check.map(|interval| corruption::check_every(node(), interval, give_up.clone()).boxed()),
@@ -215,6 +235,28 @@ impl Server {
             v2_expiry::run(node()).boxed(),
         ];
         always.into_iter().chain(optional.into_iter().flatten()).collect()
+    }
+
+    /// What a member does between its boot and its first client, and the jobs that belong to that. `reach` is called
+    /// after each step.
+    pub fn start(
+        &self,
+        name: String,
+        client_urls: Vec<String>,
+        newest: Generation,
+        reach: Box<dyn Fn(Startup)>,
+    ) -> LocalBoxFuture<'static, ()> {
+        let (node, transport) = (self.node.clone(), self.transport.clone());
+        Box::pin(async move {
+            environment::spawn(cluster_version::decide(node.clone()));
+            let asked_before = node.membership().asked(node.member_id);
+            let publication = versions::publish(&node, &name, &client_urls, newest).map(|()| reach(Startup::Published));
+            skip::publish(&node, &transport, publication).await;
+            reach(Startup::Serves);
+            if newest == Generation::NEWEST {
+                versions::publish_when_asked(node, name, client_urls, asked_before).await;
+            }
+        })
     }
 
     /// Takes what the tasks have sent to the stages.

@@ -13,6 +13,7 @@ use lockstep_core::member::{queue, v2};
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use lockstep_server::environment::{Environment, GateFact, Observation, Parcel};
+use lockstep_server::simulated::Startup;
 use prost::Message;
 use rand_core::RngCore;
 use tokio::sync::oneshot;
@@ -61,6 +62,7 @@ pub enum Report {
         number: u64,
         step: Box<ContenderStep>,
     },
+    Reaches(Startup),
     JobNotes(Note),
     /// A job ends the process.
     GivesUp(String),
@@ -123,6 +125,7 @@ pub(super) struct Surroundings {
     pub spawner: Rc<Spawner>,
     pub now: Cell<Instant>,
     pub has_tenants: Cell<bool>,
+    pub connected: RefCell<Vec<u64>>,
     pub random: RefCell<Random>,
     pub watches: RefCell<WatchFacts>,
     pub reports: RefCell<Vec<Report>>,
@@ -157,6 +160,10 @@ impl Environment for Surroundings {
 
     fn store_file_bytes(&self) -> u64 {
         STORE_FILE_BYTES
+    }
+
+    fn connected_peers(&self) -> Vec<u64> {
+        self.connected.borrow().clone()
     }
 
     fn ask_peer(&self, peer: u64, question: Parcel, answer: oneshot::Sender<Parcel>) {

@@ -20,7 +20,6 @@ use lockstep_core::member::driver::{
 };
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::jobs::hashes::CompactionHashes;
-use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::membership::{DEFAULT_MAX_LEARNERS, Member, Membership, generation, ids, replica};
 use lockstep_core::member::nonce::Nonce;
 use lockstep_core::member::raft::{Fetch, Input, Persist, Proposal, ReadRequest, Standing, Status, Yielded};
@@ -586,9 +585,6 @@ impl SimMember {
     pub(crate) fn publish(&mut self, machine: u64, expires: Instant) -> Option<u64> {
         let (name, client_urls) = (format!("m{machine}"), vec![format!("http://m{machine}:2379")]);
         let mut request = generation::publication(self.id, Attributes { name, client_urls }, false);
-        if self.is_previous {
-            request.announcement = Some(generation::announcement(Generation::PREVIOUS, false));
-        }
         self.membership()?.sign(&mut request);
         if self.has_replica_flag {
             replica::declare(&mut request, true);

@@ -12,6 +12,7 @@ use lockstep_core::member::driver::{ConsensusStage, Notice, Stages, ToApply, ToC
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::work;
 use lockstep_core::member::jobs::hashes::CompactionHashes;
+use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::ops::revision_of;
 use lockstep_core::member::tenants::Tenants;
 use lockstep_core::member::watch::{Feed, Subscriber};
@@ -85,7 +86,8 @@ impl Flags {
             auto_defrag: knobs.auto_defrag,
             auto_compaction: period(knobs.auto_compaction_ms).map(|it| (retention(it), knobs.auto_compaction_ms)),
             corrupt_check: period(knobs.corrupt_check_ms),
-            data_check: period(knobs.corrupt_check_ms),
+            data_check: period(knobs.corrupt_check_ms).or(period(knobs.data_check_ms)),
+            advances_election_ticks: knobs.tick_advance > 0,
         };
         let Knobs { heartbeat_ms, gate_bytes, sizes_seed: order_seed, .. } = *knobs;
         Flags { heartbeat_ms, request_timeout_ms: knobs.server_timeout_ms(), gate_bytes, order_seed, jobs }
@@ -130,6 +132,7 @@ impl SimServer {
             spawner: Rc::default(),
             now: now.into(),
             has_tenants: false.into(),
+            connected: RefCell::default(),
             random: RefCell::new(Random::new(settings.first_request_id, Purpose::Process)),
             watches: RefCell::new(WatchFacts::new(count, &stages.apply.applier().view())),
             reports: RefCell::default(),
@@ -254,6 +257,20 @@ impl SimServer {
         let task = async move { surroundings.report(Report::AnswersPeer { asker, parcel: answering.await, answer }) };
         self.tasks.spawner.spawn_at(None, Origin::Member, Box::pin(task));
         self.tasks.adopt();
+    }
+
+    /// Publishes the name and the client URL of this machine.
+    pub(crate) fn publish(&mut self, machine: u64, newest: Generation) {
+        let surroundings = self.surroundings.clone();
+        let reach = Box::new(move |step| surroundings.report(Report::Reaches(step)));
+        let start = self.server.start(format!("m{machine}"), vec![format!("http://m{machine}:2379")], newest, reach);
+        self.tasks.spawner.spawn_at(None, Origin::Member, start);
+        self.tasks.adopt();
+    }
+
+    /// The peers with which the transport has streams.
+    pub(crate) fn set_connected(&self, peers: Vec<u64>) {
+        self.surroundings.connected.replace(peers);
     }
 
     /// See [`Tasks::hold`].

@@ -235,6 +235,10 @@ fn hunt(
         return Ok(kill);
     };
     kill.but = doubt(console, args, mutation, found.seed)?;
+    // Only these two show the shrunk run.
+    if args.save.is_none() && args.table.is_none() {
+        return Ok(kill);
+    }
     let small = shrunk(args, mutation, found, share.mul_f64(1.0 - HUNT_SHARE).min(SHRINK_AT_MOST));
     if let Some(folder) = &args.save {
         let repro = format!(

@@ -1,4 +1,4 @@
-//! Drives the core's guard of each member: asks peers, waits, and publishes the member's attributes at each start.
+//! Drives the core's guard of each member: asks peers, and waits until the member has published itself.
 //! Nothing here is random.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::guard::{ASK_TIMEOUT_MS, Answer, Effect, Input};
 use lockstep_core::member::raft::Input as RaftInput;
-use lockstep_core::member::skip;
 use lockstep_proto::raftpb::Message;
+use lockstep_server::simulated::Startup;
 
 use super::Simulation;
 use super::events::What;
@@ -16,9 +16,6 @@ use super::peers::Peering;
 use super::repair::demand;
 use super::site::Failure;
 use crate::facts::Fact;
-
-/// A publication that has not been applied after this time is proposed again.
-const PUBLISH_AGAIN_US: u64 = 1_000_000;
 
 /// What peers have answered a guard, by which its decisions are judged.
 #[derive(Default)]
@@ -32,7 +29,6 @@ pub(super) struct Answers {
 
 /// An event of a running member.
 pub(super) enum Step {
-    Publish,
     /// The answer of this peer is due.
     Answer(Member),
     Input(Input),
@@ -54,14 +50,6 @@ impl Simulation {
 
     pub(super) fn guard_step(&mut self, at: u64, step: Step) -> Option<()> {
         match step {
-            Step::Publish if self.site.keepers_rest() => None,
-            Step::Publish => {
-                let expires = self.site.expires_at(at);
-                let (peering, member) = self.site.running_mut(at)?;
-                peering.publications.as_mut()?.extend(member.publish(at, expires));
-                self.site.after(PUBLISH_AGAIN_US, at, self.site.boot_of(at), What::Guard(Step::Publish));
-                Some(())
-            }
             Step::Answer(peer) => {
                 let (site, own) = (&self.site, self.site.running(at)?);
                 let (id, claim) = (own.local.member_id, own.claim(peer.id));
@@ -77,31 +65,13 @@ impl Simulation {
         }
     }
 
-    /// A member has applied its request with this id, without an error.
-    pub(super) fn guard_applied(&mut self, at: u64, request: u64) -> Option<()> {
-        let now_us = self.site.now_us;
+    pub(super) fn reach(&mut self, at: u64, step: Startup) -> Option<()> {
         let (peering, member) = self.site.running_mut(at)?;
-        peering.publications.take_if(|ids| ids.contains(&request))?;
-        peering.published_us = Some(now_us);
-        let history = member.membership()?.history();
+        (peering.is_published, peering.serves) = (true, matches!(step, Startup::Serves));
+        let (Startup::Published, history) = (step, member.membership()?.history()) else { return None };
         self.site.say(&format!("{at:x} has published itself in history {history}"));
         self.observe(at, Deed::Publishes);
         self.tell_guard(at, Input::Published)
-    }
-
-    /// At each tick. A new history skips revisions before it serves.
-    pub(super) fn skip_revisions(&mut self, at: u64) -> Option<()> {
-        let (site, running) = (&self.site, self.site.running(at)?);
-        let (waited_ms, expires) = ((site.now_us - running.published_us?) / 1_000, site.expires_at(at));
-        let is_connected = |id| running.streams.contains_key(&id);
-        let step = skip::next_step(&running.view(), running.membership(), is_connected, waited_ms, site.unix_ms());
-        let (peering, member) = self.site.running_mut(at)?;
-        match step.ok()? {
-            skip::Step::Serve => peering.published_us = None,
-            skip::Step::Wait => {}
-            skip::Step::Propose(request) => _ = member.propose_and_forget(*request, expires),
-        }
-        Some(())
     }
 
     fn tell_guard(&mut self, at: u64, input: Input) -> Option<()> {

@@ -68,7 +68,7 @@ impl Simulation {
                 relays::audit(&mut self.site, id, !effects.is_empty())?;
                 effects.into_iter().for_each(|effect| drop(self.carry_out(id, effect)));
                 self.dial_peers(id);
-                self.skip_revisions(id);
+
                 self.observe(id, Deed::Ticks);
                 Vec::new()
             }
@@ -379,9 +379,8 @@ impl Simulation {
                 Event::Reply { request, result } => {
                     self.site.trace.line(now_us, format_args!("{id:x} replies {}", notation::reply(&result)));
                     self.repairs.request_ended(&mut self.site, id, request, result.is_ok());
-                    match &result {
-                        Ok(_) => _ = self.guard_applied(id, request),
-                        Err(error) => self.request_failed(id, request, error),
+                    if let Err(error) = &result {
+                        self.request_failed(id, request, error);
                     }
                 }
                 Event::Batch { consistent_index } => {

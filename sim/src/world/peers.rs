@@ -39,10 +39,9 @@ pub(super) struct Peering {
     pub guard: Guard,
     pub answers: Answers,
     pub border: Border,
-    /// The IDs of its publications; `None` once it has applied one.
-    pub publications: Option<BTreeSet<u64>>,
-    /// When it has published itself, until it serves.
-    pub published_us: Option<u64>,
+    /// Whether it has applied its publication, and whether its history has then skipped revisions.
+    pub is_published: bool,
+    pub serves: bool,
     /// The streams that it has dialled, by the ID of the peer.
     pub streams: BTreeMap<u64, Stream>,
     /// That of its last list of members.
@@ -178,7 +177,8 @@ impl Simulation {
                 self.site.running_mut(at)?.0.streams.insert(id, stream);
             }
         }
-        Some(())
+        let (peering, member) = self.site.running_mut(at)?;
+        member.server().map(|server| server.set_connected(peering.streams.keys().copied().collect()))
     }
 
     /// Whether the member at this machine takes a message of the member `id`.

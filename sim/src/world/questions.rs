@@ -21,7 +21,13 @@ pub(super) struct Question {
 
 pub(super) fn ask(site: &mut Site, peer: u64, question: Question) {
     let (from, to) = (question.asker, site.home_of(peer));
-    if site.is_up(to) && site.id_at(to) == peer && !site.network.is_cut(from, site.via(from, to).unwrap_or(to)) {
+    // A peer of another history would refuse the request.
+    let is_kin = !site.is_operated() || site.connected_ms(from).contains_key(&peer);
+    if is_kin
+        && site.is_up(to)
+        && site.id_at(to) == peer
+        && !site.network.is_cut(from, site.via(from, to).unwrap_or(to))
+    {
         sometimes!("question passed on to a peer");
         match site.way_through_us(from, site.via(from, to), to) {
             Some(way_us) => site.after(way_us, to, site.boot_of(to), What::PeerAsks(question)),

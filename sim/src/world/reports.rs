@@ -5,6 +5,7 @@ use lockstep_core::member::jobs::routine::Note;
 use lockstep_core::member::tenants::Pace;
 
 use super::Simulation;
+use super::fleet::Deed;
 use super::questions::{self, Question};
 use super::site::{Failure, Site};
 use crate::check::{Seen, Served};
@@ -53,6 +54,9 @@ impl Simulation {
             Report::ContenderSteps { task, number, step } => {
                 self.lock_calls.stepped(site, member, (task, number), &step)
             }
+            Report::Reaches(step) => drop(self.reach(member, step)),
+            Report::JobNotes(_) if site.is_operated() => {}
+            Report::GivesUp(why) if site.is_operated() => self.observe(member, Deed::Diverges(&why)),
             Report::JobNotes(note) => judge_job(site, member, &note)?,
             Report::GivesUp(why) => {
                 return Err(Failure {

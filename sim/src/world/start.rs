@@ -5,6 +5,7 @@ use lockstep_core::member::life_cycle::evidence::{Boot, Entry, Force};
 use lockstep_core::member::life_cycle::{LogEnd, Seat, Start, Step};
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::border::Border;
+use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::membership::guard::{ForeignCluster, Guard, Local, judge};
 use lockstep_core::member::repair::boot_repair::Setup;
 use lockstep_core::member::repair::rejoin::{Applicant, Heard};
@@ -187,7 +188,9 @@ impl Simulation {
         (machine.shown, machine.unaudited_members) = (None, None);
         let boot = machine.boot;
         if self.site.has_guards {
-            self.site.after(0, at, boot, What::Guard(guard::Step::Publish));
+            let newest =
+                if self.site.machines[&at].member.is_previous { Generation::PREVIOUS } else { Generation::NEWEST };
+            self.site.at_server(at, |server| server.publish(at, newest));
         }
         let line = self.site.trace.line(now_us, format_args!("{at:x} starts, life {boot}"));
         drawing::draw_life(&mut self.site, at, line);
@@ -326,8 +329,8 @@ impl Site {
             guard: Guard::new(local, &status, joins || !self.has_guards),
             answers: Default::default(),
             border,
-            publications: Some(Default::default()),
-            published_us: None,
+            is_published: false,
+            serves: false,
             streams: Default::default(),
             history: None,
             is_left_out: false,

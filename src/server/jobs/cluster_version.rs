@@ -36,6 +36,7 @@ pub(crate) async fn decide(node: Arc<Node>) {
             kept = Kept::default();
         }
         tokio::select! {
+            biased;
             _ = leader.changed() => {}
             _ = beat::sleep_about(INTERVAL) => {}
             _ = stopping.changed() => return,

@@ -40,6 +40,7 @@ pub(crate) mod replica;
 pub(crate) mod rivals;
 mod routine;
 pub(crate) mod scrub;
+pub(crate) mod skip;
 pub(crate) mod upkeep;
 pub(crate) mod v2_expiry;
 pub(crate) mod versions;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use lockstep_core::member::jobs::corruption::{Comparison, Landmark, Reached, compare_replica};
 use lockstep_core::member::leaderless::STREAM_ELECTIONS;
+use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::membership::{Member, replica};
 use lockstep_core::wal;
 use tokio::time::sleep;
@@ -39,7 +40,7 @@ pub(crate) async fn keep_role(node: Arc<Node>, name: String, client_urls: Vec<St
         let unaware = Vec::from_iter(replica::unaware(&membership).filter(|it| *it != own).map(Member::shown));
         if !replica::has_flag(&membership, own.id) || before.iter().any(|member| !unaware.contains(member)) {
             // A store that an unaware member has written lacks the role. So does each snapshot of it.
-            versions::publish(&node, &name, &client_urls).await;
+            versions::publish(&node, &name, &client_urls, Generation::NEWEST).await;
         } else if unaware != before {
             warn!(
                 members = unaware.join(", "),

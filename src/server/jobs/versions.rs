@@ -2,7 +2,7 @@
 //! with the releases of the others.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::generation::{Generation, announcement, publication};
@@ -29,13 +29,13 @@ const PUBLISH_PATIENCE: Duration = Duration::from_secs(1);
 /// that it can apply. Returns when this member has applied the entry. Clients are not served before that. A proposal
 /// is lost if it is sent to a leader that has just lost its leadership, which is common while members join. So the
 /// proposal is repeated after a short time; a duplicate is harmless.
-pub(crate) async fn publish(node: &Node, name: &str, client_urls: &[String]) {
+pub(crate) async fn publish(node: &Node, name: &str, client_urls: &[String], newest: Generation) {
     // After the first publication, nothing shows that an alarm came with a restore.
     super::alarms::disarm(node).await;
     let membership = node.membership();
     let lacks_roles = node.is_replica() && replica::unaware(&membership).next().is_some();
     let asks = membership.lacks_announcements(node.member_id) || membership.lacks_history() || lacks_roles;
-    let generation = generation_to_announce(node).await.unwrap_or_else(|| announced(node));
+    let generation = generation_to_announce(node).await.unwrap_or_else(|| announced(node)).min(newest);
     publish_as(node, name, client_urls, generation, asks).await;
 }
 
@@ -62,6 +62,7 @@ pub(crate) async fn publish_when_asked(node: Arc<Node>, name: String, client_url
         }
         asked_before = asked;
         tokio::select! {
+            biased;
             _ = tokio::time::sleep(ASK_AGAIN), if wanted.is_none() => {}
             changed = membership.changed() => if changed.is_err() { return },
             _ = stopping.wait_for(|stopping| *stopping) => return,
@@ -80,7 +81,7 @@ async fn publish_as(node: &Node, name: &str, client_urls: &[String], generation:
     let attributes = pb::Attributes { name: name.to_owned(), client_urls: client_urls.to_vec() };
     let mut request = publication(node.member_id, attributes, asks);
     request.announcement = Some(announcement(generation, asks));
-    let mut since = Instant::now();
+    let mut since = tokio::time::Instant::now();
     while !node.is_stopping() {
         let attempt = tokio::time::timeout(PUBLISH_PATIENCE, node.propose(&Caller::Member, request.clone())).await;
         let answer = match attempt {
@@ -105,7 +106,7 @@ async fn publish_as(node: &Node, name: &str, client_urls: &[String], generation:
                     error = %error,
                     "failed to publish local member to cluster through raft"
                 );
-                since = Instant::now();
+                since = tokio::time::Instant::now();
                 tokio::time::sleep(PUBLISH_PAUSE).await;
             }
         }

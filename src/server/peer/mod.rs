@@ -409,6 +409,9 @@ impl Transport {
 
     /// The time at which this peer became active, that is, reachable. `None` while it is unreachable.
     pub fn active_since(&self, id: u64) -> Option<Instant> {
+        if let Some(peers) = stand_in::connected() {
+            return peers.contains(&id).then(Instant::now);
+        }
         self.shared.peer(id)?.status.since()
     }
 
@@ -429,6 +432,9 @@ impl Transport {
 
     /// How many peers are active.
     pub fn active_peers(&self) -> usize {
+        if let Some(peers) = stand_in::connected() {
+            return peers.len();
+        }
         self.shared.peers.read().values().filter(|peer| peer.status.since().is_some()).count()
     }
 

@@ -60,11 +60,11 @@ impl<'a> Peers<'a> {
 
     /// Asks the member with these peer URLs for its versions.
     pub(crate) async fn version(self, urls: &[String], limit: Duration) -> Result<Versions, ClusterError> {
-        // No simulated member is an etcd, and nobody else is asked for a version.
-        let (own, last) = match environment::is_simulated() {
-            true => Default::default(),
-            false => self.own_urls(urls, "the version", limit).await,
-        };
+        // All simulated members run Lockstep.
+        if environment::is_simulated() {
+            return Ok(Versions { server: lockstep_core::ETCD_VERSION.to_owned(), cluster: String::new() });
+        }
+        let (own, last) = self.own_urls(urls, "the version", limit).await;
         if own.is_empty() {
             return Err(ClusterError::NoAnswer { what: "the version", urls: urls.join(","), last });
         }

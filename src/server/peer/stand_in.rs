@@ -35,3 +35,8 @@ pub(super) fn ask<T: 'static>(
         Some(*answer.downcast().expect("an answer fits its question"))
     })
 }
+
+/// `None` outside of the simulator.
+pub(super) fn connected() -> Option<Vec<u64>> {
+    Some(environment::simulated()?.connected_peers())
+}

@@ -48,7 +48,6 @@ mod running;
 mod serving;
 mod shutdown;
 pub mod signals;
-mod skip;
 pub mod systemd;
 mod waiting;
 

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::repair::files::{Files, LEFT_OUT_PATH};
 use lockstep_host::net::url::strings;
 use tracing::{error, info};
@@ -19,11 +20,12 @@ use super::run::{StopRequests, Stopped};
 use super::running::Running;
 use super::shutdown::CLOSING_LIMIT;
 use super::systemd::Systemd;
-use super::{ready, recovery, skip};
+use super::{ready, recovery};
 use crate::cluster::helper;
 use crate::config::Config;
 use crate::connection::listen::Listener;
 use crate::jobs::mend::{self, Incarnation};
+use crate::jobs::skip;
 use crate::jobs::{replica, versions};
 use crate::node::{Node, releases};
 use crate::pool::blocking::run_blocking;
@@ -116,7 +118,12 @@ impl<'a> Serving<'a> {
     async fn publish(&self, member: &Running) {
         let node = &member.node;
         let client_urls = strings(&self.config.advertise_client_urls);
-        skip::publish(member, versions::publish(node, &self.config.name, &client_urls)).await;
+        skip::publish(
+            node,
+            &member.transport,
+            versions::publish(node, &self.config.name, &client_urls, Generation::NEWEST),
+        )
+        .await;
         if let Some(password) = &self.root_password {
             root::require_login(node, password).await;
         }

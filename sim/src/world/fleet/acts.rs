@@ -81,7 +81,7 @@ impl Simulation {
             }
             Verb::Clone => {
                 let from = act.others[0];
-                scene.running(from).filter(|it| from != at && it.publications.is_none()).ok_or("it does not serve")?;
+                scene.running(from).filter(|it| from != at && it.is_published).ok_or("it does not serve")?;
                 let mut clone = scene.hosts[&from].volume.copy();
                 clone.truth.original = Some(from);
                 self.change_volume(at, |volume| *volume = clone);

@@ -36,6 +36,8 @@ pub(in crate::world) enum Deed<'a> {
     Starts,
     /// It takes its files for no old copy any more.
     DropsMarker,
+    /// Its data check has found that the others have other data.
+    Diverges(&'a str),
     /// It has no entries, and looks for its cluster.
     IsEmpty,
     /// A peer answers its request for a repair.
@@ -115,6 +117,7 @@ impl Scene<'_> {
                 let has_force = flags.forces || flags.order.is_some();
                 self.host(at).volume.truth.has_spent_force &= has_force;
             }
+            Deed::Diverges(reason) => self.give_up(at, reason),
             Deed::DropsMarker => {
                 let is_shared = self.hosts.iter().any(|it| *it.0 != at && it.1.volume.truth.is_rolled_back);
                 self.judge(at, |ledger, truth| ledger.forgets_old_copy(truth, is_shared));
@@ -291,7 +294,7 @@ impl Scene<'_> {
         if ticks.is_multiple_of(SURVEY_TICKS) && self.now > self.operator.calm_since {
             self.audit_recovery(at);
         }
-        let running = self.running(at).filter(|it| it.publications.is_none() && it.published_us.is_none())?;
+        let running = self.running(at).filter(|it| it.serves)?;
         let serves = running.is_replica() || !running.membership().member(running.local.member_id)?.is_learner;
         (serves && ticks % REQUEST_TICKS == 1).then(|| self.send_requests(at))?
     }

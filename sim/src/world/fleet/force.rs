@@ -70,6 +70,6 @@ impl Scene<'_> {
     fn known_peer(&self, at: u64, other: u64) -> Option<Running<'_>> {
         let truth = &self.hosts[&at].volume.truth;
         let is_known = truth.peers.contains(&other) && self.hosts[&other].volume.truth.past == truth.past;
-        self.reach(at, other).filter(|it| is_known && it.publications.is_none())
+        self.reach(at, other).filter(|it| is_known && it.is_published)
     }
 }

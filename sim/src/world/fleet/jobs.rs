@@ -98,7 +98,7 @@ impl Scene<'_> {
         self.reach(at, by).filter(|leader| is_same_history && leads(leader.status()))
     }
 
-    fn give_up(&mut self, at: u64, reason: &str) {
+    pub(super) fn give_up(&mut self, at: u64, reason: &str) {
         let _ = record_stop(self.site.repair_flags(), &self.site.files_of(at), Cause::Diverged, reason);
         self.judge(at, |ledger, truth| ledger.diverges(truth));
         self.jobs(at).unchecked = None;

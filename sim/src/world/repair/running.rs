@@ -155,7 +155,7 @@ impl Simulation {
 
     /// The fault budget does not see this change coming, so a member with a faulty disk waits.
     fn seek_promotion(&mut self, id: u64) -> Option<()> {
-        let running = self.site.running(id).filter(|running| running.publications.is_none())?;
+        let running = self.site.running(id).filter(|running| running.is_published)?;
         let own = running.membership().member(running.local.member_id)?;
         sometimes!(running.is_replica() && self.site.is_operated(), "judged: fleet's replica stays a learner");
         let Repairs { keepers, aspirants, .. } = &mut self.repairs;
