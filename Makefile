@@ -307,9 +307,10 @@ previous-release: ## build the last release, for a benchmark's ARGS="--previous 
 programs:
 	$(CARGO) build --profile dist --bin lockstepd --bin lockstepctl
 
-# The simulator has a build of its own, so that no deliberate bug is compiled into the server.
-all-programs: sim-build
-	$(CARGO) build --profile dist -p lockstepd -p lockstep-lab --bins
+# The simulator and its part for real members have builds of their own, so that the server gets neither the deliberate
+# bugs nor the feature `simulated`.
+all-programs: sim-build programs
+	$(CARGO) build --profile dist -p lockstep-lab
 	install $(SIM) $(BUILT)/dist
 
 image: programs ## write a container image to target/lockstep-image.tar (ARGS="--tag registry.example.com/lockstep:1.0")

@@ -29,6 +29,7 @@ const RULES: &[Rule] = &[
     ("services read only with a right", cleared_views),
     ("a crate is named in one place", owners),
     ("the deterministic modules are closed", closed_modules),
+    ("simulated tasks poll in a fixed order", ordered_selects),
     ("manifests keep the core closed", closed_crates),
     ("a member owns its state", no_shared_state),
     ("tests use the harness", one_harness),
@@ -78,7 +79,7 @@ const DIRECTION: &[(&str, &[&str])] = &[
     ("src/core/mvcc/", &["ports"]),
     ("src/core/wal/", &["ports"]),
     ("src/core/ports/", &[]),
-    ("sim/src/", &["member", "interop", "mvcc", "wal", "ports"]),
+    ("sim/src/", &["server", "member", "interop", "mvcc", "wal", "ports"]),
 ];
 const MODULES: &[&str] = &[
     "proxy", "server", "ctl", "command", "client", "net", "os", "pflag", "golang", "member", "interop", "mvcc", "wal",
@@ -89,15 +90,14 @@ const MODULES: &[&str] = &[
 #[rustfmt::skip]
 const ORDERS: &[(&str, &[&str])] = &[
     ("server", &[
-        "start", "discovery", "config", "status", "v2", "http", "api", "cluster", "jobs", "node", "auth", "connection",
-        "peer", "telemetry", "pool", "wire",
+        "simulated", "start", "discovery", "config", "status", "v2", "http", "api", "cluster", "jobs", "node", "auth",
+        "connection", "peer", "telemetry", "pool", "wire", "environment",
     ]),
     ("sim", &[
         "program", "runner", "shrink", "explain", "export",
         // The director's lines contain lines of a scenario.
         "world", "report", "scenario director", "fault", "machine", "figures",
-        "check", "requests", "restored", "scripted_cluster", "quiet_cluster", "member", "watch_driver", "lease_driver",
-        "facts",
+        "check", "requests", "restored", "scripted_cluster", "quiet_cluster", "member", "grpc", "facts",
         "bucket", "network", "choices", "knobs", "workload", "timeline", "history ops", "links", "words", "notation", "disk",
         "clock", "limits", "health", "trace", "profiler", "random", "marks",
     ]),
@@ -125,6 +125,12 @@ const OWNERS: &[(&str, &str)] = &[
 const CLOSED: &[&str] = &["src/core/", "sim/src/"];
 /// Parts of the simulator that need not be deterministic: they start simulations and report on them.
 const NOT_CLOSED: &[&str] = &["sim/src/bin/", "sim/src/program/", "sim/src/runner.rs"];
+/// The files of the simulator that run the server's tasks, or speak gRPC with them. They may use [`ASYNCHRONOUS`]
+/// crates, and `Duration`.
+const BESIDE_THE_SERVER: &[&str] =
+    &["sim/src/member/", "sim/src/grpc.rs", "sim/src/world/questions.rs", "sim/src/world/clients/calls.rs"];
+/// The parts of the server that run in the simulator. Without `biased`, a `select!` polls in a random order.
+const SIMULATED: &[&str] = &["src/server/api/", "src/server/auth/", "src/server/jobs/", "src/server/node/"];
 /// Paths that give access to the environment. The deterministic modules must not use them.
 const OUTSIDE: &[&str] = &[
     "std::env",
@@ -169,7 +175,7 @@ const STATICS: &[&str] = &[
     // Constants.
     "FIRST_BEAT", "METHODS", "POLICY",
     // Of a thread or a task.
-    "ATTEMPTS", "CALL", "FOLLOWED", "HERE", "POOL", "SHARD", "START", "THREADS",
+    "ATTEMPTS", "CALL", "ENVIRONMENT", "FOLLOWED", "HERE", "POOL", "SHARD", "START", "THREADS",
     // The log, the profiler and the allocator of the process.
     "IN_HANDLER", "IS_ON", "ONE_AT_A_TIME", "OUTPUTS", "RECORDING", "RELEASES", "STATE", "SWITCH",
     // Of the program `lockstepd`, and of released functions that take no member.
@@ -266,11 +272,13 @@ fn every_rule_can_fail() {
             "use std::{io, sync::Arc};\nuse crate::ports::clock::Instant;",
             0,
         ),
+        ("the deterministic", "sim/src/member/a.rs", "use std::time::{Duration, Instant};\nuse tokio::sync;", 1),
+        ("the deterministic", "sim/src/check/a.rs", "use tokio::sync;", 1),
+        ("simulated tasks", "src/server/api/a.rs", "select! {\n a = b => {} }\nselect! {\n biased; }", 1),
         ("the deterministic", "src/server/a.rs", "use std::{fs, time, thread, collections::HashMap};", 0),
         ("manifests", "src/core/Cargo.toml", "[dependencies]\ntokio = { version = \"1\" }\nbytes = \"1\"\n", 1),
         ("manifests", "src/core/Cargo.toml", "[dependencies]\nhyper-util = \"1\"\nlibc = \"0.2\"\n", 2),
-        ("manifests", "sim/Cargo.toml", "[dependencies]\nlockstepd = { path = \"..\" }\nlockstep-host = {}\n", 2),
-        ("manifests", "sim/Cargo.toml", "[dependencies]\nlockstep-core = { workspace = true }\n", 0),
+        ("manifests", "src/core/Cargo.toml", "[dependencies]\nlockstep-host = {}\nlockstep-proto = {}\n", 1),
         ("manifests", "Cargo.toml", "[dependencies]\ntokio = \"1\"\nhttp = { optional = true }\n", 1),
         ("files are short", "src/core/wal/a.rs", &long, 1),
         ("files say", "src/core/wal/a.rs", "// x\n//! y\n", 1),
@@ -438,6 +446,10 @@ fn closed_modules(tree: &Tree) -> Vec<String> {
     for file in tree.rust().filter(|f| is_closed(&f.path)) {
         for (line, path) in &file.paths {
             let text = path.join("::");
+            let is_beside_the_server = BESIDE_THE_SERVER.iter().any(|start| file.path.starts_with(start));
+            if is_beside_the_server && (text == "std::time::Duration" || ASYNCHRONOUS.contains(&path[0].as_str())) {
+                continue;
+            }
             let is_outside = OUTSIDE.iter().chain(ASYNCHRONOUS).any(|p| {
                 text.strip_prefix(p).is_some_and(|rest| rest.is_empty() && p.contains("::") || rest.starts_with("::"))
             });
@@ -454,10 +466,22 @@ fn closed_modules(tree: &Tree) -> Vec<String> {
     found
 }
 
-/// Checks that core and simulator depend on nothing asynchronous, and the library only through its features.
+fn ordered_selects(tree: &Tree) -> Vec<String> {
+    let mut found = Vec::new();
+    for file in tree.rust().filter(|f| SIMULATED.iter().any(|folder| f.path.starts_with(folder))) {
+        for (at, call) in file.code.match_indices("select! {") {
+            if !file.code[at + call.len()..].trim_start().starts_with("biased;") {
+                found.push(format!("{}:{} lacks `biased;`", file.path, file.code[..at].split('\n').count()));
+            }
+        }
+    }
+    found
+}
+
+/// Checks that the core depends on nothing asynchronous, and the library only through its features.
 fn closed_crates(tree: &Tree) -> Vec<String> {
     let mut found = Vec::new();
-    for manifest in ["Cargo.toml", "src/core/Cargo.toml", "sim/Cargo.toml"] {
+    for manifest in ["Cargo.toml", "src/core/Cargo.toml"] {
         let mut is_wanted = false;
         for (line, text) in (1..).zip(tree.text(manifest).lines()) {
             if text.starts_with('[') {

@@ -16,17 +16,17 @@
 //! * `message 1->2 #17 late 3ms`, `… lost`, `… again 30ms`: this message is late, lost, or repeated after the given
 //!   time.
 //! * `fsync 2 #4 late 20ms`: this fsync of the log takes longer.
-//! * `consensus 2 #4 late 2ms` (`log`, `apply`, `backend`, `compaction`, `watch`, `lease`): this step of a stage begins
-//!   later.
+//! * `consensus 2 #4 late 2ms` (`log`, `apply`, `backend`, `compaction`): this step of a stage begins later. `watch`
+//!   stands for the tasks of the threads that serve clients, and `lease` for the server's other tasks.
 //! * `install 3 #1 late 2s`: installing the first snapshot that member 3 receives takes longer.
-//! * `apply 3 #9 leaves 2`, `watch 3 #9 leaves 2`: the stage processes all inputs but two.
+//! * `apply 3 #9 leaves 2`, `watch 3 #9 leaves 2`: the stage processes all inputs but two, or runs all tasks but two.
 //! * `stream 4 #9 late 3ms`: this response on the fourth watch stream arrives later, and so do the responses after it.
-//! * `forward #9 late 3ms`: this lease request between members, or its answer, takes longer. Transfers of snapshots and
-//!   late ends of connections are counted with them.
-//! * `call #9 late 3ms`: the response to the ninth request of all `Lock` and `Campaign` calls reaches its call later.
+//! * `forward #9 late 3ms`: this question to a peer, or its answer, takes longer. Transfers of snapshots and late
+//!   ends of connections are counted with them.
+//! * `call #9 late 3ms`: the ninth of all blocking jobs, and steps of `Lock` and `Campaign` calls, runs later.
 //! * `request #9 fails`, `request #9 lost`: the ninth request to the bucket returns an error: without its effect, or
 //!   with it.
-//! * `look #2 late 3ms`: operation 2 reads its view later.
+//! * `look #2 late 3ms`: the handler of operation 2 continues later after its first wait.
 //! * `tick 2 #1 late 30ms`: the first tick after a start comes later.
 //! * `election 2 #1 waits 3`: the first election timeout of this member is three ticks above the minimum. A member
 //!   draws one at its start, and one for each term and role.
@@ -67,18 +67,18 @@ pub enum Point {
     Install { member: u64, number: u64 },
     /// How many of the waiting inputs the apply machine leaves in its queue in its nth step.
     Leave { member: u64, number: u64 },
-    /// How many of the waiting published views the watch machine leaves in its queue in its nth step.
+    /// How many of the woken tasks of the serving threads are left waiting in their nth step.
     LeaveWatch { member: u64, number: u64 },
     /// How much later than usual the nth response on this watch stream arrives.
     Hear { stream: u64, number: u64 },
-    /// The additional delay of a lease request that one member forwards to another, or of the response; or the time
-    /// that a snapshot or the end of a connection takes. `number` counts all of these in the run.
+    /// The additional delay of a question that one member asks another, or of the answer; or the time that a snapshot
+    /// or the end of a connection takes. `number` counts all of these in the run.
     Forward { number: u64 },
-    /// How much later the response to the nth request of all calls of `Lock` and `Campaign` reaches its call.
+    /// How much later the nth of all blocking jobs, and steps of `Lock` and `Campaign` calls, runs.
     Call { number: u64 },
     /// 1 if the nth request to the bucket returns an error, with or without its effect.
     Bucket { number: u64, has_effect: bool },
-    /// How long the nth operation of the run, a read, waits between receiving its view and reading from this view.
+    /// How long the handler of the nth operation of the run is held up after its first wait.
     Look { number: u64 },
     /// The delay between the nth boot of this member and its first tick.
     FirstTick { member: u64, boot: u64 },

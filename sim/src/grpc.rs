@@ -63,8 +63,8 @@ pub(crate) fn call(request: &InternalRaftRequest) -> (&'static str, Bytes) {
     (path, message.into())
 }
 
-/// The answer to [`call`] as the member's stages have made it, before its header was filled in. An error that is none of
-/// etcd's stands for the nearest one. `Err` is a status that no request may get from a sound member.
+/// The answer to [`call`] as the member's stages have made it, before its header was filled in. An error that is none
+/// of etcd's stands for the nearest one. `Err` is a status that no request may get from a sound member.
 pub(crate) fn result(
     request: &InternalRaftRequest,
     answer: Result<Bytes, Status>,

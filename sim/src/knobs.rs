@@ -178,7 +178,7 @@ knobs! {
     watch_early_progress = 0,
     /// The number of threads that serve the watch streams of a member, up to 4.
     watch_lanes = 1,
-    /// A response may reach a call of `Lock` or `Campaign` so much later.
+    /// A blocking job, or the next step of a `Lock` or `Campaign`, may run so much later.
     call_late_most_ms = 0,
     /// The time from the grant or renewal of a lease to its next checkpoint, and between two checkpoints. A lease
     /// that expires within this time gets no checkpoint.
@@ -278,8 +278,7 @@ knobs! {
     audit_seed = 0,
     /// In the safety phase, compactions and defragmentations pause so much longer between two steps.
     background_pause_us = 0,
-    /// In the safety phase, one in so many slow transfers breaks off, and one in so many reads of a `Lock` or
-    /// `Campaign` fails; 0: none.
+    /// In the safety phase, one in so many slow transfers breaks off; 0: none.
     flaky_every = 0,
     /// If this is not 0, all members but this one have four times the quota.
     tight_member = 0,

@@ -14,6 +14,7 @@
 //! limits    the objections that the fault model excuses       limits.rs
 //! disk      an in-memory disk with realistic crashes          disk/
 //! member    one member: its stages, and the server's tasks    member/
+//! grpc      operations as the messages of etcd's API          grpc.rs
 //! quiet     a cluster for tests of a single failure           quiet_cluster.rs
 //! scripted  a cluster that only a script drives               scripted_cluster.rs   (tests/core/scripts)
 //! scenario  runs as text files, and their minimization        scenario/ words.rs shrink/
@@ -34,8 +35,10 @@
 //!
 //! * Random numbers come from one ChaCha8 stream for each purpose (settings, schedule, network, disk, elections,
 //!   faults, clients), all from the seed.
-//! * A member has no access to time, files, threads, sockets or other random numbers. `sim/clippy.toml` and
+//! * The core has no access to time, files, threads, sockets or other random numbers. `sim/clippy.toml` and
 //!   `tests/tidy.rs` enforce that in the source.
+//! * The server's tasks get these from `src/server/environment.rs`, and their timers from a paused runtime of tokio.
+//!   They run in an order that the seed draws (`member/tasks.rs`), and each `select!` among them is `biased`.
 //! * Dependencies could still break determinism, so the simulator runs inside madsim, which replaces the C library's
 //!   clock and random bytes for the thread and refuses new threads.
 //! * `lockstep-sim check` runs each seed twice in its process, in another process, and without madsim, and reports the
@@ -65,7 +68,6 @@ mod grpc;
 pub mod health;
 pub mod history;
 pub mod knobs;
-
 pub mod limits;
 #[doc(hidden)]
 pub mod links;
@@ -101,7 +103,6 @@ pub mod shrink;
 pub mod timeline;
 #[doc(hidden)]
 pub mod trace;
-
 pub mod words;
 pub mod workload;
 pub mod world;

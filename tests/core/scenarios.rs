@@ -424,17 +424,25 @@ fn defaults_server_gives_the_defaults_of_the_flags() {
             "strict_reconfig" => "strict-reconfig-check",
             "heartbeat_ms" => "heartbeat-interval",
             "election_ms" => "election-timeout",
+            "tick_advance" => "initial-election-tick-advance",
+            "data_check_ms" => "data-check-interval",
+            "corrupt_check_ms" => "corrupt-check-time",
             "log_catch_up_entries" => "snapshot-catchup-entries",
             _ => &knob.replace('_', "-"),
         };
         let Some((_, row)) = flags.split_once(&format!("flag(\"{flag}\", ")) else { continue };
         if !knob.ends_with("_bytes") {
-            let default = row.split('"').nth(1).unwrap().replace("true", "1").replace("false", "0");
+            let default = match row.split('"').nth(1).unwrap() {
+                "true" => "1",
+                "false" | "0s" => "0",
+                "1h0m0s" => "3600000",
+                number => number,
+            };
             assert_eq!(value.to_string(), default, "{knob}");
             compared += 1;
         }
     }
-    assert!(compared >= 11, "{compared} flags");
+    assert!(compared >= 14, "{compared} flags");
 }
 
 // The shrinker.

@@ -1,7 +1,8 @@
 //! The tasks of one process, on the simulation's thread.
 //!
-//! A paused runtime of tokio has the process's clock and timers, but runs no task: it would wake them in a random order.
-//! Here the order follows from the numbers of the tasks. A timer fires at the first event of its member after its time.
+//! A paused runtime of tokio has the process's clock and timers, but runs no task: it would wake them in a random
+//! order. Here the order follows from the numbers of the tasks. A timer fires at the first event of its member after
+//! its time.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

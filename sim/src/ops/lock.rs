@@ -127,7 +127,8 @@ impl LockOp {
         Outcome::Answer { revision: revision_of(&txn.header), answer }
     }
 
-    /// The request of `await` or `observe`. An `await` of a client that has not entered asks like one that has lost its key.
+    /// The request of `await` or `observe`. An `await` of a client that has not entered asks as if it had lost
+    /// its key.
     pub(crate) fn read(&self, entries: &Entries) -> InternalRaftRequest {
         let place = self.place();
         let Some(own) = self.key() else {

@@ -68,7 +68,8 @@ impl V2Watches {
             },
             None => operation.outcome(&Ok(Response::V2(Box::new(answer)))),
         };
-        if matches!(&outcome, Outcome::Answer { answer: OpAnswer::V2(answer), .. } if answer.result.as_deref() == Ok(WAITS))
+        if let Outcome::Answer { answer: OpAnswer::V2(answer), .. } = &outcome
+            && answer.result.as_deref() == Ok(WAITS)
         {
             self.0.insert(number, V2Watch { client, member });
         } else {

@@ -12,6 +12,7 @@ use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::lease::route::{Input, Route, Step};
 use lockstep_core::member::lease::serve::Unable;
 use lockstep_core::ports::clock::Instant;
+use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb as pb;
 use tokio::sync::watch;
 
@@ -197,6 +198,7 @@ impl<'a> Call<'a> {
                 () = &mut timer => Input::Timer,
             };
             if let Some(step) = self.route.step(self.node.now(), input) {
+                sometimes!(matches!(input, Input::Leader(_)), "lease request left a former leader");
                 return Err(step);
             }
         }

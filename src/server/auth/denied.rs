@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::error::EtcdError;
+use lockstep_core::sometimes;
 use lockstep_proto::method::Method;
 use parking_lot::Mutex;
 use prost::Message;
@@ -105,6 +106,7 @@ impl Denials {
 
     /// Reports a request whose token is not valid, and returns the error.
     pub(crate) fn deny_token(&self, account: Option<&Account>, method: &str) -> EtcdError {
+        sometimes!("token refused");
         let error = EtcdError::InvalidAuthToken;
         self.telemetry.audit.denial(Caller::Client.who(account), method, String::new, error.message());
         self.report_audited(&Caller::Client, account, "", error, &String::new);

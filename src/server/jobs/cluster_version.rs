@@ -137,11 +137,13 @@ pub(crate) async fn refuse_older_peers(node: Arc<Node>, transport: Transport) {
         let leads = *leader.borrow_and_update() != 0;
         membership.borrow_and_update();
         let oldest = tokio::select! {
+            biased;
             confirmed = node.confirm(), if leads => confirmed.ok().and_then(|_| node.membership().cluster_version()),
             _ = leader.wait_for(|leader| *leader == 0) => None,
         };
         transport.set_oldest(oldest.map_or(Version::OLDEST_PEER, |version| version.max(Version::OLDEST_PEER)));
         tokio::select! {
+            biased;
             _ = leader.changed() => {}
             _ = membership.changed() => {}
             _ = tokio::time::sleep(RETRY_PAUSE), if leads && oldest.is_none() => {}

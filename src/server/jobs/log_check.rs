@@ -47,6 +47,7 @@ async fn run(node: Arc<Node>, transport: Transport, log: wal::Reader, at_boot: E
             }
         }
         tokio::select! {
+            biased;
             Ok(()) = leaders.changed() => unchecked = unchecked.or(Some(End::of(&node.status()))),
             () = sleep(PAUSE), if unchecked.is_some() && leader != 0 => {}
             _ = stopping.wait_for(|stopping| *stopping) => return,

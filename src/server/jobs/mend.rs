@@ -139,6 +139,7 @@ pub(crate) async fn keep_notes(
             }
         };
         tokio::select! {
+            biased;
             _ = memberships.changed() => {}
             () = partner_changes, if is_spent => {}
             _ = stopping.wait_for(|stopping| *stopping) => return,

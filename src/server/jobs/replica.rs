@@ -50,6 +50,7 @@ pub(crate) async fn keep_role(node: Arc<Node>, name: String, client_urls: Vec<St
         }
         before = unaware;
         tokio::select! {
+            biased;
             changed = memberships.changed() => if changed.is_err() { return },
             _ = stopping.wait_for(|stopping| *stopping) => return,
         }

@@ -59,6 +59,7 @@ async fn verify(node: &Node) {
     let (mut pause_ms, mut damaged) = (FIRST_PAUSE_MS, None);
     while !node.is_stopping() {
         tokio::select! {
+            biased;
             () = sleep(Duration::from_millis(pause_ms)) => {}
             () = node.upkeep.store_passes.asked() => {}
             Some(()) = wait_for_cure(node, damaged.take()) => {}
@@ -81,6 +82,7 @@ async fn verify(node: &Node) {
         node.upkeep.store_passes.end(began);
         // The rest must not delay the news of a cure.
         tokio::select! {
+            biased;
             () = sleep(STEP_PAUSE.max(began.elapsed() * REST_FACTOR)) => {}
             Some(()) = wait_for_cure(node, damaged.clone()) => pause_ms = 0,
         }

@@ -77,6 +77,7 @@ pub(crate) async fn run(node: Arc<Node>, settings: Arc<Settings>, transport: Tra
             warning *= 2;
         }
         tokio::select! {
+            biased;
             () = beat::sleep_about(INTERVAL) => {}
             () = node.upkeep.looks.asked() => tokio::time::sleep_until((began + LEAST_PAUSE).into()).await,
             () = node.telemetry.has_repaired.notified() => {}

@@ -36,8 +36,8 @@ impl Node {
 }
 
 impl Registries {
-    /// Creates a registry for each lane, and one that all other threads share. The registries are ordered by number; the
-    /// shared one is the first.
+    /// Creates a registry for each lane, and one that all other threads share. The registries are ordered by number;
+    /// the shared one is the first.
     pub(crate) fn open(lanes: usize, mailbox: &Mailbox, clock: RealClock, first_id: u64) -> Registries {
         let mut registries = vec![Registry::outside(mailbox.clone(), clock, first_id)];
         registries.extend((1..=lanes).map(|number| Registry::of_worker(number, mailbox.clone(), clock, first_id)));

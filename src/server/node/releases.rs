@@ -147,6 +147,7 @@ pub(crate) async fn look_after(node: Arc<Node>, exit: Fatal) {
     let mut was_enabled = node.auth().is_enabled();
     loop {
         tokio::select! {
+            biased;
             _ = beat::sleep_about(LOOK_INTERVAL) => {}
             _ = stopping.changed() => return,
         }

@@ -7,6 +7,7 @@ use lockstep_core::member::apply::Response as Applied;
 use lockstep_core::member::auth::{Auth, Identity};
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::ports::clock::Instant;
+use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use prost::Message;
 
@@ -112,6 +113,7 @@ impl Node {
         while self.now() < expires
             && let Some(caller) = self.continued(by)
         {
+            sometimes!("write proposed again after a change of users");
             *encoded = self.encode(&caller, request.clone())?;
             match self.propose_once(encoded, expires).await {
                 Err(EtcdError::AuthOldRevision) => {}
@@ -152,6 +154,7 @@ impl Node {
             return known(name_in_certificate(source).map_or(Caller::Client, certified));
         };
         if let Some(caller) = self.owner(token, revision) {
+            sometimes!("token accepted");
             return known(caller);
         }
         let (account, path) = (source.account().cloned(), source.path().to_owned());

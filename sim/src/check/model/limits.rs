@@ -1,6 +1,6 @@
 //! The limits that a member checks when a call arrives: the rates of tenants, and the work of a txn.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use lockstep_core::member::apply::command::Command;
@@ -35,6 +35,8 @@ pub(super) struct Rates {
     least_ns: BTreeMap<(u64, bool), u64>,
     /// Also counts a call that its other rate may have refused, and a deleted tenant of the same name.
     most_ns: BTreeMap<(String, bool), u64>,
+    /// The tenants of contenders that were refused. These ask again at times that the model is not told.
+    unbounded: BTreeSet<String>,
 }
 
 impl Rates {
@@ -42,7 +44,6 @@ impl Rates {
     /// member's decision holds.
     pub(super) fn refuse(&mut self, state: &State, paced: &Paced) -> (bool, RangeInclusive<u64>) {
         let Paced { now, ref touches, pace: Pace { is_refused, .. }, is_patient, .. } = *paced;
-
         let Some((added_at, tenant)) = tenant_of(state, paced) else { return (false, 0..=0) };
         let (mut least_ns, mut most_ns) = (0, 0);
         let writes = touches.is_empty() && paced.is_command || touches.iter().any(|(_, _, writes)| *writes);
@@ -52,17 +53,24 @@ impl Rates {
             let Some(cost_ns) = 1_000_000_000u64.checked_div(rate).filter(|_| applies) else { continue };
             let ahead_ns = |until_ns: &mut u64, counts: bool| {
                 let next_ns = now_ns.max(*until_ns) + cost_ns;
-                *until_ns = if counts { next_ns.min(now_ns + AHEAD_NS) } else { *until_ns };
+                *until_ns = match (counts, is_patient, is_refused) {
+                    (false, ..) => *until_ns,
+                    (true, true, _) => next_ns,
+                    (true, false, false) => next_ns.min(now_ns + AHEAD_NS),
+                    (true, false, true) => next_ns.min(now_ns + AHEAD_NS).max(*until_ns),
+                };
                 next_ns - now_ns
             };
             least_ns = ahead_ns(self.least_ns.entry((*added_at, is_write)).or_default(), !is_refused).max(least_ns);
             let until_ns = self.most_ns.entry((tenant.name.clone(), is_write)).or_default();
             most_ns = ahead_ns(until_ns, !is_refused || reads && writes).max(most_ns);
-            // A contender asks again until it has its turn.
-            *until_ns += if is_patient && is_refused { cost_ns } else { 0 };
         }
         if is_patient {
+            self.unbounded.extend(is_refused.then(|| tenant.name.clone()));
             return (is_refused, 0..=u64::MAX);
+        }
+        if self.unbounded.contains(&tenant.name) {
+            most_ns = u64::MAX;
         }
         sometimes!(least_ns > AHEAD_NS, "judged: rate of a tenant");
         let [least_ms, most_ms] = [least_ns, most_ns].map(|ns| (ns.min(AHEAD_NS) / 1_000_000).saturating_sub(1_000));

@@ -227,6 +227,8 @@ impl Simulation {
         let is_kept = |path| disk.files().contains(&format!("damaged/{path}"));
         demand(replaced.iter().all(is_kept), id, "a damaged file is not kept")?;
         put_out_fuse(&mut self.site, id);
+        // A copy from the middle of the repair would ask for another repair, and not start.
+        disk.take_image();
         self.start(id)
     }
 

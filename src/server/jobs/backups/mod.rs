@@ -148,6 +148,7 @@ impl Backups {
         let mut hung = false;
         loop {
             tokio::select! {
+                biased;
                 _ = tokio::time::sleep(check_interval) => {}
                 _ = stopping.wait_for(|stopping| *stopping) => return,
             }
