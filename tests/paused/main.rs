@@ -19,3 +19,10 @@ mod pings;
 mod shutdown;
 mod stalled_readers;
 mod util;
+
+/// What the file that `beats` includes needs of the server.
+mod environment {
+    pub(crate) fn is_simulated() -> bool {
+        false
+    }
+}
