@@ -10,9 +10,9 @@ use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::bucket::Error;
 
-use super::events::What;
+use super::events::{ArchiveStep, BucketArrival, What};
 use super::site::{Failure, Phase, Site};
-use crate::bucket::{self, Answer, MemBucket, Request, Transcript};
+use crate::bucket::{self, MemBucket, Request, Transcript};
 use crate::check::Seen;
 use crate::choices::Point;
 use crate::facts::{ArchiverFact, ArchiverPoll, Fact};
@@ -41,20 +41,6 @@ struct Archiving {
     term: Option<(u64, bool)>,
 }
 
-/// The events at a member.
-pub(super) enum Step {
-    Poll,
-    Answered(Lane, Answer),
-}
-
-/// A request reaches the bucket. Without a `lane`, nobody gets its answer.
-pub(super) struct Arrival {
-    member: u64,
-    boot: u64,
-    lane: Option<Lane>,
-    request: Request,
-}
-
 impl Archives {
     /// Starts the archiver, when a member has booted.
     pub(super) fn start_archiver(&mut self, site: &mut Site, id: u64) {
@@ -76,7 +62,7 @@ impl Archives {
         let keep = keep_all(site.knobs.archive_log_bytes);
         site.machine(id).member.tell_log(keep);
         self.of.insert(id, Archiving { service, moments: Moments::default(), jobs: [None, None], term: None });
-        site.after(0, id, site.boot_of(id), What::Archive(Step::Poll));
+        site.after(0, id, site.boot_of(id), What::Archive(ArchiveStep::Poll));
     }
 
     pub(super) fn archive_published(&mut self, site: &mut Site, id: u64, view: &View) {
@@ -86,8 +72,8 @@ impl Archives {
         }
     }
 
-    pub(super) fn archive_step(&mut self, site: &mut Site, id: u64, step: Step) {
-        if let Step::Answered(lane, answer) = &step {
+    pub(super) fn archive_step(&mut self, site: &mut Site, id: u64, step: ArchiveStep) {
+        if let ArchiveStep::Answered(lane, answer) = &step {
             self.archiving(id).jobs[*lane as usize].iter().for_each(|job| job.answered(answer.clone()));
             if !self.run_archive_job(site, id, *lane) {
                 return;
@@ -126,8 +112,8 @@ impl Archives {
         heartbeat.into_iter().for_each(|request| _ = site.machine(id).member.propose_as_member(request, expires));
         keep.into_iter().for_each(|keep| site.machine(id).member.tell_log(keep));
         site.wake(id);
-        if let Step::Poll = step {
-            site.after(pause_ms * 1_000, id, site.boot_of(id), What::Archive(Step::Poll));
+        if let ArchiveStep::Poll = step {
+            site.after(pause_ms * 1_000, id, site.boot_of(id), What::Archive(ArchiveStep::Poll));
         }
         for job in jobs {
             let lane = job.lane();
@@ -136,8 +122,8 @@ impl Archives {
         }
     }
 
-    pub(super) fn bucket_arrival(&mut self, site: &mut Site, arrival: Arrival) -> Result<(), Failure> {
-        let Arrival { member, boot, lane, request } = arrival;
+    pub(super) fn bucket_arrival(&mut self, site: &mut Site, arrival: BucketArrival) -> Result<(), Failure> {
+        let BucketArrival { member, boot, lane, request } = arrival;
         let answer = self.bucket.answer(&request);
         let result = answer.as_ref().map_or_else(ToString::to_string, |_| "ok".to_owned());
         site.say(&format!("{member:x} bucket: {request}: {result}"));
@@ -148,7 +134,7 @@ impl Archives {
             site.tell(member, Fact::Archiver(ArchiverFact::Removed(names)));
         }
         if let Some(lane) = lane {
-            site.after(SLOWER * site.knobs.delay_us, member, boot, What::Archive(Step::Answered(lane, answer)));
+            site.after(SLOWER * site.knobs.delay_us, member, boot, What::Archive(ArchiveStep::Answered(lane, answer)));
         }
         Ok(())
     }
@@ -224,11 +210,11 @@ impl Archives {
         // No request outlasts the phases with faults, because the archive must be complete at the end.
         let calm_us = (site.knobs.safety_ms + site.knobs.core_ms) * 1_000;
         if let Some(late_us) = late_us.map(|late_us| late_us.min(calm_us.saturating_sub(site.now_us))) {
-            let arrival = Arrival { member, boot, lane: is_answered.then_some(lane), request };
+            let arrival = BucketArrival { member, boot, lane: is_answered.then_some(lane), request };
             site.after(way_us + late_us, 0, 0, What::BucketArrival(Box::new(arrival)));
         }
         if !is_answered {
-            site.after(2 * way_us, member, boot, What::Archive(Step::Answered(lane, Err(failure))));
+            site.after(2 * way_us, member, boot, What::Archive(ArchiveStep::Answered(lane, Err(failure))));
         }
     }
 

@@ -4,167 +4,25 @@
 //! member's machine. When a member has applied its own removal, its process ends, as that of a real server does.
 //! So it does when a peer tells it. The world stops a removed member that has learnt nothing when the last phase of the
 //! run begins, as an operator would.
-//!
-//! The fault budget, which refuses faults that no cluster could survive, needs all former configurations: a member
-//! that was down, or has lost unsynced entries, may still use the voters of an older configuration.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::membership::{Membership, reconfigure, replica};
 use lockstep_core::member::repair::Part;
-use lockstep_proto::raftpb::{ConfChange, Entry, EntryType};
-use prost::Message;
 
 use super::Simulation;
-use super::site::{Failure, Site};
+use super::site::Failure;
+use super::state::cluster::{Config, Open};
 use crate::check::Seen;
-use crate::facts::{Fact, RepairFact};
-use crate::fault::budget::Standing;
+use crate::facts::Fact;
 use crate::fault::change::{self, Change};
 use crate::limits::{Circumstance, NEEDS_OPERATOR};
-use crate::machine::{Machine, Place};
+use crate::machine::Place;
 
 /// The delay before the machine of an added member starts, counted from the first report of the addition.
 pub(super) const JOIN_US: u64 = 100_000;
-
-#[derive(Debug, Default)]
-pub(super) struct Cluster {
-    /// All configurations, oldest first.
-    history: Vec<Config>,
-    open: Vec<Open>,
-    /// All proposed changes, by the member that was asked and the id of the request.
-    asked: BTreeMap<(u64, u64), Change>,
-}
-
-#[derive(Clone, Debug)]
-struct Config {
-    index: u64,
-    voters: BTreeSet<u64>,
-    learners: BTreeSet<u64>,
-}
-
-/// A requested membership change that no member has applied yet.
-#[derive(Debug)]
-struct Open {
-    /// The id in the `ConfChange`.
-    id: u64,
-    change: Change,
-    /// The log index of the committed change; `None` until the change is committed.
-    index: Option<u64>,
-}
-
-impl Cluster {
-    pub(super) fn new(members: u64) -> Cluster {
-        // The log begins with one bootstrap entry for each initial member, so the last bootstrap entry has the index
-        // `members`.
-        let initial = Config { index: members, voters: (1..=members).collect(), learners: BTreeSet::new() };
-        Cluster { history: vec![initial], open: Vec::new(), asked: BTreeMap::new() }
-    }
-
-    fn newest(&self) -> &Config {
-        self.history.last().expect("the initial configuration is there")
-    }
-
-    pub(super) fn belongs(&self, id: u64) -> bool {
-        let newest = self.newest();
-        newest.voters.contains(&id) || newest.learners.contains(&id)
-    }
-
-    pub(super) fn is_voter(&self, id: u64) -> bool {
-        self.newest().voters.contains(&id)
-    }
-
-    /// The log index of the oldest configuration that contains this member.
-    pub(super) fn since(&self, id: u64) -> u64 {
-        let is_here = |config: &&Config| config.voters.contains(&id) || config.learners.contains(&id);
-        self.history.iter().find(is_here).map_or(u64::MAX, |config| config.index)
-    }
-
-    /// Records the log indexes at which requested changes were committed.
-    pub(super) fn committed(&mut self, entries: &[Entry]) {
-        for entry in entries.iter().filter(|entry| entry.r#type() == EntryType::EntryConfChange) {
-            let Ok(change) = ConfChange::decode(entry.data.clone().unwrap_or_default()) else { continue };
-            if let Some(open) = self.open.iter_mut().find(|open| open.id == change.id()) {
-                open.index = Some(entry.index());
-            }
-        }
-    }
-
-    /// A member has applied all entries up to `index`, so changes up to this index are no longer pending.
-    pub(super) fn applied(&mut self, index: u64) {
-        self.open.retain(|open| open.index.is_none_or(|at| at > index));
-    }
-}
-
-impl Site {
-    /// Whether this machine is used by a member that was neither removed nor lost. The member may be down.
-    pub(super) fn takes_part(&self, id: u64) -> bool {
-        self.machines.get(&id).is_some_and(|machine| machine.place == Place::Member)
-    }
-
-    pub(super) fn standing(&self) -> Standing {
-        let newest = self.cluster.newest();
-        let of = |place| self.machines.iter().filter(move |(_, m)| m.place == place).map(|(id, _)| *id);
-        // With `--auto-rejoin`, a member without entries cannot start beside a damaged one.
-        let is_missing = |machine: &Machine| match machine.place {
-            Place::Spare => false,
-            Place::Member => machine.needs.is_some() || self.knobs.auto_rejoin > 0 && !machine.has_entries,
-            Place::Awaited | Place::Gone | Place::Lost | Place::Wiped => true,
-        };
-        // `oldest` is the log index up to which the stores of all voters are durable. A configuration that was
-        // replaced at or before this index is no longer in use. Voters whose store does not contain their own
-        // addition yet are ignored: they know no configuration, and are unlikely to be elected.
-        let oldest = of(Place::Member)
-            .filter(|id| newest.voters.contains(id))
-            .map(|id| (self.machines[&id].stored, self.cluster.since(id)))
-            .filter(|(stored, since)| stored >= since)
-            .map(|(stored, _)| stored)
-            .min()
-            .unwrap_or(newest.index);
-        let first = self.cluster.history.iter().rposition(|config| config.index <= oldest).unwrap_or(0);
-        Standing {
-            voters: self.cluster.history[first..].iter().map(|config| config.voters.clone()).collect(),
-            learners: newest.learners.clone(),
-            lost: self.machines.iter().filter(|(_, machine)| is_missing(machine)).map(|(id, _)| *id).collect(),
-            open: self.cluster.open.iter().map(|open| open.change).collect(),
-            least: (self.knobs.members as usize).div_ceil(2),
-        }
-    }
-
-    /// Machines that were never used. Those that a pending membership change is about to use come last.
-    pub(super) fn spares(&self) -> Vec<u64> {
-        let is_asked_for = |id: u64| self.cluster.open.iter().any(|open| open.change.member == id);
-        let spares = self.machines.iter().filter(|(_, machine)| machine.place == Place::Spare);
-        let mut spares: Vec<u64> = spares.map(|(id, _)| *id).collect();
-        spares.sort_by_key(|id| (is_asked_for(*id), *id));
-        spares
-    }
-
-    /// The voters of the newest known membership, except those whose machines were stopped for good.
-    pub(super) fn voters(&self) -> Vec<u64> {
-        self.ids().into_iter().filter(|id| self.cluster.is_voter(*id) && self.takes_part(*id)).collect()
-    }
-
-    /// All members of the newest known membership, except those whose machines were stopped for good.
-    pub(super) fn members(&self) -> Vec<u64> {
-        self.ids().into_iter().filter(|id| self.cluster.belongs(*id) && self.takes_part(*id)).collect()
-    }
-
-    /// The member that the operator tries after the member `after`: the voter with the next higher id, or else the
-    /// first voter.
-    pub(super) fn next_voter(&self, after: u64) -> u64 {
-        let voters = self.voters();
-        voters.iter().copied().find(|id| *id > after).or(voters.first().copied()).unwrap_or(after)
-    }
-
-    /// Whether these members contain a majority of the voters.
-    pub(super) fn has_quorum_of(&self, members: &[u64]) -> bool {
-        let voters = &self.cluster.newest().voters;
-        2 * members.iter().filter(|id| voters.contains(id)).count() > voters.len()
-    }
-}
 
 impl Simulation {
     /// Proposes a membership change at the member `by`. A proposal that fails is not repeated.
@@ -212,14 +70,6 @@ impl Simulation {
         }
     }
 
-    /// Removes a machine permanently, together with its disk.
-    pub(crate) fn lose(&mut self, id: u64) {
-        self.site.say(&format!("{id:x} is lost, and its disk with it"));
-        self.retire(id, Place::Lost, "lost");
-        let shown = self.site.show(&Seen::Lost { member: id });
-        self.site.note(shown);
-    }
-
     /// A member reports the membership as of `index`.
     pub(super) fn members_shown(&mut self, id: u64, index: u64, membership: &Arc<Membership>) -> Result<(), Failure> {
         self.site.show(&Seen::Members { member: id, index, membership })?;
@@ -248,22 +98,6 @@ impl Simulation {
             }
         }
         Ok(())
-    }
-
-    /// Stops a machine for good. `place` says whether its member was removed or the machine was lost.
-    pub(super) fn retire(&mut self, id: u64, place: Place, why: &str) {
-        let machine = self.site.machine(id);
-        (machine.patient, machine.callers) = (None, None);
-        if place != Place::Wiped {
-            self.site.tell(id, Fact::Repair(RepairFact::GivenUp));
-        }
-        let machine = self.site.machine(id);
-        machine.place = place;
-        machine.member.disk().crash_after(u64::MAX);
-        if machine.member.is_up() {
-            machine.member.kill();
-            self.ended(id, why);
-        }
     }
 
     /// Stops removed members that do not know of their removal, and members that cannot rejoin, as an operator

@@ -1,11 +1,14 @@
 //! Carries out the orders of the [`crate::director`].
 
 use lockstep_core::member::raft::Input;
+use std::rc::Rc;
 
 use super::Simulation;
 use super::events::What;
 use super::site::{Failure, Site};
 use crate::director::Order;
+use crate::fault::Fault;
+use crate::scenario;
 
 impl Simulation {
     /// Schedules the director's next turn, unless an earlier one is scheduled.
@@ -24,6 +27,15 @@ impl Simulation {
             Order::Ask { client, member, operation } => self.play(client, member, operation),
             Order::Strike(fault) => self.strike(fault),
         })
+    }
+
+    /// Injects a scripted fault. The fault budget does not limit scripted faults.
+    pub(super) fn strike(&mut self, fault: Rc<dyn Fault>) -> Result<(), Failure> {
+        if fault.step().is_some() {
+            self.site.director.plan(self.site.now_us, scenario::What::Fault(fault));
+            return self.direct();
+        }
+        self.strike_now(fault, false)
     }
 }
 

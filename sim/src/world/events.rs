@@ -4,12 +4,16 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use lockstep_core::member::archive::Lane;
+use lockstep_core::member::membership::{Member, guard};
+use lockstep_core::member::repair::{boot_repair, rows};
 use lockstep_core::member::v2;
 use lockstep_proto::etcdserverpb::WatchResponse;
 use lockstep_proto::raftpb::Message;
+use lockstep_server::environment::Parcel;
+use tokio::sync::oneshot;
 
-use super::questions::Question;
-use super::{archive, guard, repair, wiped};
+use crate::bucket::{Answer, Request};
 use crate::choices::Stage;
 use crate::fault::Fault;
 use crate::history::Operation;
@@ -62,9 +66,9 @@ pub(super) enum What {
     },
     PeerAsks(Question),
     PeerAnswers(Question),
-    Guard(guard::Step),
-    Archive(archive::Step),
-    Chore(repair::Chore),
+    Guard(GuardStep),
+    Archive(ArchiveStep),
+    Chore(Chore),
     /// The member stops, because it was removed.
     Leave,
     /// The member stops for this reason.
@@ -121,14 +125,14 @@ pub(super) enum What {
     // Events of the whole simulation.
     /// A connection between members breaks, whose packets were lost.
     Silence(Question),
-    BucketArrival(Box<archive::Arrival>),
+    BucketArrival(Box<BucketArrival>),
     ShowBucket,
     OperatorPoll,
     Flood {
         round: u64,
     },
-    Replace(wiped::Replacement),
-    Repair(repair::Step),
+    Replace(Replacement),
+    Repair(RepairStep),
     TryChanges,
     Direct,
     FirstElection,
@@ -151,6 +155,68 @@ pub(super) enum What {
     AddReplicas(u64),
     CoreStands,
     RestBegins,
+}
+
+pub(super) enum GuardStep {
+    /// The answer of this peer is due.
+    Answer(Member),
+    Input(guard::Input),
+}
+
+pub(super) enum ArchiveStep {
+    Poll,
+    Answered(Lane, Answer),
+}
+
+/// A request reaches the bucket. Without a `lane`, nobody gets its answer.
+pub(super) struct BucketArrival {
+    pub member: u64,
+    pub boot: u64,
+    pub lane: Option<Lane>,
+    pub request: Request,
+}
+
+pub(super) struct Question {
+    /// The machine that asks.
+    pub asker: u64,
+    /// The question, and on the way back its answer.
+    pub parcel: Parcel,
+    pub answer: oneshot::Sender<Parcel>,
+}
+
+/// The operator's work of replacing a wiped member.
+#[derive(Clone, Copy)]
+pub(super) struct Replacement {
+    pub wiped: u64,
+    /// The machine whose addition has been requested.
+    pub spare: Option<u64>,
+    /// The member that got the last request.
+    pub by: u64,
+}
+
+pub(super) enum RepairStep {
+    /// An event for the process `life` of a member that cannot boot.
+    Waiting { member: u64, life: u64, news: News },
+    /// A sponsor's read or change has ended. Only the first of these events counts.
+    Heard { sponsor: u64, request: u64, is_ok: bool },
+    /// It is time to look whether a fault keeps this member from healing.
+    Examine(u64),
+}
+
+pub(super) enum News {
+    /// A pause has ended, or an answer has arrived.
+    Input(boot_repair::Input),
+    /// A request that was sent at this time may have arrived.
+    Request(boot_repair::Action, u64),
+    /// The transfer of a store ends, which the peer has begun in this term.
+    Store { peer: u64, term: u64, body: Vec<u8> },
+}
+
+pub(super) enum Chore {
+    Upkeep,
+    Round,
+    /// A question that was sent at this time may have arrived.
+    Ask(Box<Member>, rows::Question, u64),
 }
 
 impl What {

@@ -1,38 +1,17 @@
 //! Drives the core's guard of each member: asks peers, and waits until the member has published itself.
 //! Nothing here is random.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::guard::{ASK_TIMEOUT_MS, Answer, Effect, Input};
 use lockstep_core::member::raft::Input as RaftInput;
 use lockstep_proto::raftpb::Message;
 use lockstep_server::simulated::Startup;
 
 use super::Simulation;
-use super::events::What;
-use super::fleet::Deed;
-use super::peers::Peering;
-use super::repair::demand;
-use super::site::Failure;
+use super::events::{GuardStep, What};
+use super::fleet::deeds::Deed;
+use super::site::{Failure, demand};
+use super::state::peering::Peering;
 use crate::facts::Fact;
-
-/// What peers have answered a guard, by which its decisions are judged.
-#[derive(Default)]
-pub(super) struct Answers {
-    /// The peers that have taken this process for that of a new member.
-    vouching: BTreeSet<u64>,
-    /// A peer's messages may be ignored until 100 ms after its answer.
-    ignored_ms: BTreeMap<u64, u64>,
-    is_refused: bool,
-}
-
-/// An event of a running member.
-pub(super) enum Step {
-    /// The answer of this peer is due.
-    Answer(Member),
-    Input(Input),
-}
 
 impl Simulation {
     /// A message arrives at a running member, whose transport has taken it.
@@ -48,9 +27,9 @@ impl Simulation {
         if is_open { self.deliver(at, message) } else { self.tell_guard(at, Input::Message(message)) }
     }
 
-    pub(super) fn guard_step(&mut self, at: u64, step: Step) -> Option<()> {
+    pub(super) fn guard_step(&mut self, at: u64, step: GuardStep) -> Option<()> {
         match step {
-            Step::Answer(peer) => {
+            GuardStep::Answer(peer) => {
                 let (site, own) = (&self.site, self.site.running(at)?);
                 let (id, claim) = (own.local.member_id, own.claim(peer.id));
                 let theirs = site.process_at(&peer.peer_urls[0]).and_then(|it| Some(site.running(it)?.claim(id)));
@@ -61,7 +40,7 @@ impl Simulation {
                 }
                 self.tell_guard(at, Input::Answer { peer, answer })
             }
-            Step::Input(input) => self.tell_guard(at, input),
+            GuardStep::Input(input) => self.tell_guard(at, input),
         }
     }
 
@@ -114,14 +93,16 @@ impl Simulation {
                     site.say(&format!("{at:x} asks {to:x} for its members"));
                     // A machine without a process refuses the connection at once.
                     let (wait_us, step) = match !site.is_running(to) || site.can_question(at, to) {
-                        true => (2 * site.knobs.delay_us, Step::Answer(peer)),
-                        false => (ASK_TIMEOUT_MS * 1_000, Step::Input(Input::Answer { peer, answer: Answer::Silent })),
+                        true => (2 * site.knobs.delay_us, GuardStep::Answer(peer)),
+                        false => {
+                            (ASK_TIMEOUT_MS * 1_000, GuardStep::Input(Input::Answer { peer, answer: Answer::Silent }))
+                        }
                     };
                     site.after(wait_us, at, boot, What::Guard(step));
                 }
                 Effect::WakeAfter { delay_ms } => {
                     answers.is_refused = true;
-                    self.site.after(delay_ms * 1_000, at, boot, What::Guard(Step::Input(Input::Wake)));
+                    self.site.after(delay_ms * 1_000, at, boot, What::Guard(GuardStep::Input(Input::Wake)));
                 }
                 Effect::Stop(reason) => self.exclude(at, &reason)?,
             }

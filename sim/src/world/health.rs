@@ -3,50 +3,14 @@
 //! The health is read from the state of machines and network, and not from the list of faults: a pause, a slow fsync
 //! or a clock that stands still can outlast its fault, and the lines of a scenario can delay a step without any fault.
 
-use std::collections::BTreeMap;
-
-use super::events::What;
 use super::site::{Failure, Site};
+use super::state::monitor::Monitor;
 use crate::check::Seen;
-use crate::choices::Stage;
 use crate::fault::Fault;
 use crate::health::{Condition, Health, LinkState};
 
 /// The health is read this often, and whenever a fault begins or ends.
 const POLL_US: u64 = 100_000;
-/// A member is not healthy while it waits this long, or longer, for one step of a stage.
-const LONG_STEP_US: u64 = 200_000;
-
-#[derive(Default)]
-pub(super) struct Monitor {
-    pub shown: Health,
-    leaders: Vec<u64>,
-    /// When either has changed.
-    changed_us: u64,
-    due_us: u64,
-    /// Member and condition -> the time until which the member is in this condition at least.
-    until_us: BTreeMap<(u64, Condition), u64>,
-}
-
-impl Monitor {
-    /// Notes that an event of a member is scheduled for `wait_us` from now.
-    pub(super) fn scheduled(&mut self, now_us: u64, wait_us: u64, member: u64, what: &What) {
-        let condition = match what {
-            _ if wait_us < LONG_STEP_US => return,
-            What::Fsync | What::Stage(Stage::Log | Stage::Apply | Stage::Backend) => Condition::Stalled,
-            What::TransferEnds(_) => Condition::Stalled,
-            What::Stage(_) => Condition::Faulty,
-            _ => return,
-        };
-        self.keep(member, condition, now_us + wait_us);
-    }
-
-    fn keep(&mut self, member: u64, condition: Condition, until_us: u64) {
-        let known_us = self.until_us.entry((member, condition)).or_default();
-        *known_us = until_us.max(*known_us);
-        self.due_us = 0;
-    }
-}
 
 /// A fault has begun or ended. One that has no duration, like a jump of a clock, counts for a moment. A command
 /// of the operator also counts for the leader, which carries it out.

@@ -21,12 +21,13 @@
 //! to all checkers, as a [`Seen`].
 //!
 //! All runs have the same machines: `start`, `peers`, `guard`, `repair` and `process` are their life. In a run with the
-//! fault `operator`, the `fleet` takes the place of clients, phases and checkers, and IDs come from flags (`naming`).
+//! fault `operator`, the `fleet` takes the place of clients, phases and checkers, and IDs come from flags (`state::naming`).
 
 mod archive;
 mod audit;
 mod clients;
 mod cluster;
+mod damage;
 mod directed;
 mod drawing;
 mod drill;
@@ -36,11 +37,13 @@ mod fleet;
 mod flood;
 mod guard;
 mod health;
+mod identities;
 mod keep_alives;
 mod locks;
 mod machines;
-mod naming;
+mod members;
 mod operator;
+mod outputs;
 mod peers;
 mod plot;
 mod process;
@@ -56,6 +59,8 @@ mod schedule;
 mod site;
 mod stalls;
 mod start;
+mod state;
+mod streams;
 mod surveys;
 mod swarm;
 mod target;
@@ -73,23 +78,23 @@ use lockstep_core::{Mutation, marks, tunable};
 
 use self::archive::Archives;
 use self::clients::Clients;
-use self::cluster::Cluster;
 pub(crate) use self::episode::{OPERATORS, SUBJECTS, Subject};
 use self::events::{Happening, What};
 use self::fleet::Fleet;
-use self::health::Monitor;
 use self::keep_alives::KeepAlives;
 use self::locks::LockCalls;
-use self::naming::Naming;
 use self::repair::Repairs;
 use self::schedule::FaultSchedule;
 use self::site::{Counted, Failure, Phase, Site};
-use self::stalls::Stalls;
+use self::state::cluster::Cluster;
+use self::state::monitor::Monitor;
+use self::state::naming::Naming;
+use self::state::stalls::Stalls;
+use self::state::wiped::Wiped;
 use self::times::Times;
 use self::traps::Traps;
 use self::v2::V2Watches;
 use self::watches::Watches;
-use self::wiped::Wiped;
 use crate::check::{self, Checker, Seen};
 use crate::choices::{Choices, ElectionDice, Point};
 use crate::director::{self, Director};

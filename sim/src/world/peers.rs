@@ -4,160 +4,23 @@
 //! member notices at its next tick that a stream has ended. In a scenario whose members publish nothing, there are no
 //! streams and no claims.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Deref;
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
-use lockstep_core::member::life_cycle::callers::Caller;
 use lockstep_core::member::life_cycle::record_stop;
-use lockstep_core::member::membership::border::{Border, Claim, Known};
-use lockstep_core::member::membership::guard::{Guard, Local};
-use lockstep_core::member::membership::history::History;
-use lockstep_core::member::membership::{Membership, replica};
-use lockstep_core::member::raft::{Input, Status};
+use lockstep_core::member::membership::Membership;
+use lockstep_core::member::membership::border::Known;
+use lockstep_core::member::raft::Input;
 use lockstep_core::member::repair::Cause;
-use lockstep_core::mvcc::View;
 use lockstep_core::sometimes;
 
 use super::Simulation;
 use super::events::What;
-use super::fleet::Deed;
-use super::guard::Answers;
-use super::naming::home;
-use super::site::{Failure, Site};
-use crate::fault::change::peer_url;
-use crate::member::SimMember;
+use super::fleet::deeds::Deed;
+use super::state::naming::home;
+use super::state::peering::Stream;
 
 /// When a member has applied its own removal, its process ends after this time, as that of a real server does.
 const LEAVE_US: u64 = 1_000_000;
-
-/// What a process that has booted keeps about itself and its peers.
-pub(super) struct Peering {
-    pub local: Local,
-    pub joins: bool,
-    pub has_force_flag: bool,
-    pub guard: Guard,
-    pub answers: Answers,
-    pub border: Border,
-    /// Whether it has applied its publication, and whether its history has then skipped revisions.
-    pub is_published: bool,
-    pub serves: bool,
-    /// The streams that it has dialled, by the ID of the peer.
-    pub streams: BTreeMap<u64, Stream>,
-    /// That of its last list of members.
-    pub history: Option<History>,
-    /// A cluster that was forced out of its history calls it removed.
-    pub is_left_out: bool,
-}
-
-pub(super) struct Stream {
-    /// That of the peer.
-    boot: u64,
-    since_us: u64,
-}
-
-#[derive(Clone, Copy)]
-pub(super) struct Running<'a> {
-    pub member: &'a SimMember,
-    peering: &'a Peering,
-}
-
-impl Deref for Running<'_> {
-    type Target = Peering;
-
-    fn deref(&self) -> &Peering {
-        self.peering
-    }
-}
-
-impl<'a> Running<'a> {
-    pub(super) fn status(self) -> Status {
-        self.member.status().expect("it runs")
-    }
-
-    pub(super) fn membership(self) -> &'a Membership {
-        self.member.membership().expect("it runs")
-    }
-
-    pub(super) fn view(self) -> Arc<View> {
-        self.member.view().expect("it runs")
-    }
-
-    pub(super) fn is_replica(self) -> bool {
-        self.member.has_replica_flag && replica::lacks_vote(self.membership(), self.local.member_id)
-    }
-
-    pub(super) fn claim(self, peer: u64) -> Claim {
-        self.border.claim(&self.guard, &self.status(), self.membership(), peer)
-    }
-}
-
-impl Site {
-    pub(super) fn running(&self, at: u64) -> Option<Running<'_>> {
-        let member = &self.machines.get(&at)?.member;
-        self.peerings.get(&at).filter(|_| member.is_up()).map(|peering| Running { member, peering })
-    }
-
-    pub(super) fn running_mut(&mut self, at: u64) -> Option<(&mut Peering, &mut SimMember)> {
-        let member = &mut self.machines.get_mut(&at)?.member;
-        self.peerings.get_mut(&at).filter(|_| member.is_up()).map(|peering| (peering, member))
-    }
-
-    /// For how long each open stream of this member has been open, by the ID of the peer.
-    pub(super) fn connected_ms(&self, at: u64) -> BTreeMap<u64, u64> {
-        let streams = self.peerings.get(&at).into_iter().flat_map(|peering| &peering.streams);
-        let open = streams.filter(|(id, stream)| self.is_open(at, **id, stream));
-        open.map(|(id, stream)| (*id, (self.now_us - stream.since_us) / 1_000)).collect()
-    }
-
-    /// The IDs of the peers that are connected with this member, and answer.
-    pub(super) fn connected(&self, at: u64) -> Vec<u64> {
-        let ids = if self.has_guards { self.connected_ms(at).into_keys().collect() } else { self.ids() };
-        ids.into_iter().filter(|id| self.home_of(*id) != at && self.can_ask(at, self.home_of(*id))).collect()
-    }
-
-    /// A process that has not booted notes who calls it.
-    pub(super) fn knock(&mut self, from: u64, cluster_id: u64, knows_start: bool, to: u64) {
-        let Some(machine) = self.machines.get(&to).filter(|it| it.patient.is_some() || it.callers.is_some()) else {
-            return;
-        };
-        if !self.are_linked(from, to) || machine.paused_until_us > self.now_us {
-            return;
-        }
-        let url = peer_url(self.machines[&from].home);
-        let machine = self.machine(to);
-        machine.patient.iter_mut().for_each(|patient| patient.repair.called_by(cluster_id, &url));
-        if let Some((_, callers)) = &mut machine.callers {
-            callers.push(Caller { cluster_id, peer_urls: vec![url], knows_start });
-        }
-    }
-
-    /// Whether the members of two machines take each other for strangers. Only an operator or a wipe makes them so.
-    pub(super) fn are_strangers(&mut self, (at, own): (u64, &Claim), (peer, theirs): (u64, &Claim)) -> bool {
-        let is_refused = self.has_guards && own.is_stranger_to(theirs);
-        if is_refused && !self.is_operated() && !self.was_wiped(at) && !self.was_wiped(peer) {
-            let story = format!("member {at} with {own:?} refuses member {peer} with {theirs:?}");
-            self.note_internal(Err(Failure {
-                checker: "admission",
-                place: "members of one history are strangers",
-                story,
-            }));
-        }
-        is_refused
-    }
-
-    fn is_open(&self, at: u64, id: u64, stream: &Stream) -> bool {
-        let peer = self.home_of(id);
-        let is_cut = self.network.is_cut(at, peer) || self.network.is_cut(peer, at);
-        self.is_running(peer) && self.boot_of(peer) == stream.boot && !is_cut
-    }
-
-    /// Returns the member's own claim.
-    fn answered(&mut self, at: u64, peer: u64, theirs: &Claim) -> Option<Claim> {
-        let (Peering { border, guard, .. }, member) = self.running_mut(at)?;
-        Some(border.answered(guard, &member.status()?, member.membership()?, peer, Some(theirs)))
-    }
-}
 
 impl Simulation {
     /// At each tick.

@@ -2,14 +2,16 @@
 
 use lockstep_core::member::life_cycle::{old_copy_reason, record_stop};
 use lockstep_core::member::repair::Cause;
+use lockstep_core::member::repair::Part;
 
-use super::events::What;
-use super::fleet::Deed;
+use super::events::{Replacement, What};
+use super::fleet::deeds::Deed;
 use super::site::{Failure, Site};
 use super::{Simulation, drawing, transport};
 use crate::check::Seen;
 use crate::choices::Point;
 use crate::disk::Loss;
+use crate::facts::RepairFact;
 use crate::facts::{BUG, Fact};
 use crate::machine::Place;
 use crate::words::print_time;
@@ -21,6 +23,9 @@ const FUSE_US: u64 = 300_000;
 pub(super) const OPERATOR_US: u64 = 100_000;
 /// The same in a run with an operator, whose members may refuse to start for a long time.
 const RESTART_US: u64 = 1_000_000;
+
+/// The interval at which the operator asks for the next change, or repeats it.
+pub(super) const REPLACE_US: u64 = 1_000_000;
 
 pub(super) const NO_START: &str = "a member does not start";
 pub(super) const REFUSED: &str = "a member that has its data is refused";
@@ -144,16 +149,56 @@ impl Simulation {
         self.lock_calls.drop_lock_calls(&mut self.site, &mut self.clients, id);
         self.v2_watches.drop_v2_watches(id);
     }
+
+    /// Stops a machine for good. `place` says whether its member was removed or the machine was lost.
+    pub(super) fn retire(&mut self, id: u64, place: Place, why: &str) {
+        let machine = self.site.machine(id);
+        (machine.patient, machine.callers) = (None, None);
+        if place != Place::Wiped {
+            self.site.tell(id, Fact::Repair(RepairFact::GivenUp));
+        }
+        let machine = self.site.machine(id);
+        machine.place = place;
+        machine.member.disk().crash_after(u64::MAX);
+        if machine.member.is_up() {
+            machine.member.kill();
+            self.ended(id, why);
+        }
+    }
+
+    /// Removes a machine permanently, together with its disk.
+    pub(crate) fn lose(&mut self, id: u64) {
+        self.site.say(&format!("{id:x} is lost, and its disk with it"));
+        self.retire(id, Place::Lost, "lost");
+        let shown = self.site.show(&Seen::Lost { member: id });
+        self.site.note(shown);
+    }
+
+    /// The member has lost its log and its store.
+    pub(super) fn forget_member(&mut self, id: u64, why: &str) {
+        self.retire(id, Place::Wiped, why);
+        self.write_off(id);
+    }
+
+    /// From now on, the checkers take this member for lost.
+    pub(super) fn write_off(&mut self, id: u64) {
+        self.site.machine(id).place = Place::Wiped;
+        let shown = self.site.show(&Seen::Lost { member: id });
+        self.site.note(shown);
+        self.site.wiped.members.insert(id);
+        if self.site.knobs.auto_rejoin > 0 {
+            self.site.needs_repair(id, Part::Log);
+        }
+    }
+
+    /// The process of a wiped member has ended by its own decision. The operator takes the machine out.
+    pub(super) fn take_out(&mut self, id: u64) {
+        self.retire(id, Place::Lost, "wiped");
+        self.site.after(REPLACE_US, 0, 0, What::Replace(Replacement { wiped: id, spare: None, by: id }));
+    }
 }
 
 impl Site {
-    /// Like [`Site::start_after`], but replaces a start that is planned.
-    pub(super) fn restart_after(&mut self, id: u64, wait_us: u64) {
-        self.events.retain(|_, it| it.member != id || !matches!(it.what, What::Start));
-        self.machine(id).starting = false;
-        self.start_after(id, wait_us);
-    }
-
     /// Says what has become of the process, unless that is no news.
     pub(super) fn report(&mut self, id: u64, state: &str) {
         if self.machines[&id].trouble != state {

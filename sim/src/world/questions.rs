@@ -2,22 +2,12 @@
 //! event, and then its member sees a broken connection.
 
 use lockstep_core::sometimes;
-use lockstep_server::environment::Parcel;
-use tokio::sync::oneshot;
 
-use super::events::What;
+use super::events::{Question, What};
 use super::site::Site;
 
 /// A connection whose packets are lost breaks after this time.
 const SILENCE_US: u64 = 60_000_000;
-
-pub(super) struct Question {
-    /// The machine that asks.
-    pub asker: u64,
-    /// The question, and on the way back its answer.
-    pub parcel: Parcel,
-    pub answer: oneshot::Sender<Parcel>,
-}
 
 pub(super) fn ask(site: &mut Site, peer: u64, question: Question) {
     let (from, to) = (question.asker, site.home_of(peer));

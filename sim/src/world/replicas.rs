@@ -21,10 +21,6 @@ impl Site {
         self.endpoints().into_iter().min_by_key(|id| (*id <= after, *id)).unwrap_or(after)
     }
 
-    pub(super) fn has_replica_flag(&self, id: u64) -> bool {
-        self.machines.get(&id).is_some_and(|machine| machine.member.has_replica_flag)
-    }
-
     /// The limit in an addition that this member proposes; `None` stands for the default.
     pub(super) fn learner_limit(&self, by: u64) -> Option<u64> {
         let limit = replica::learner_limit(self.machines.get(&by)?.member.membership()?, DEFAULT_MAX_LEARNERS);

@@ -5,8 +5,9 @@ use lockstep_core::member::jobs::routine::Note;
 use lockstep_core::member::tenants::Pace;
 
 use super::Simulation;
-use super::fleet::Deed;
-use super::questions::{self, Question};
+use super::events::Question;
+use super::fleet::deeds::Deed;
+use super::questions;
 use super::site::{Failure, Site};
 use crate::check::{Seen, Served};
 use crate::facts::Fact;

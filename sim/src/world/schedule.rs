@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use super::events::What;
-use super::fleet::Deed;
+use super::fleet::deeds::Deed;
 use super::site::{Failure, Phase, Site};
 use super::traps::TRAP_KINDS;
 use super::{Simulation, drawing, episode, health, operator, plot, process, wiped};
@@ -187,16 +187,7 @@ impl Simulation {
         false
     }
 
-    /// Injects a scripted fault. The fault budget does not limit scripted faults.
-    pub(super) fn strike(&mut self, fault: Rc<dyn Fault>) -> Result<(), Failure> {
-        if fault.step().is_some() {
-            self.site.director.plan(self.site.now_us, scenario::What::Fault(fault));
-            return self.direct();
-        }
-        self.strike_now(fault, false)
-    }
-
-    fn strike_now(&mut self, fault: Rc<dyn Fault>, is_drawn: bool) -> Result<(), Failure> {
+    pub(super) fn strike_now(&mut self, fault: Rc<dyn Fault>, is_drawn: bool) -> Result<(), Failure> {
         let line = self.site.trace.line(self.site.now_us, format_args!("fault {fault}"));
         self.record.push(scenario::Event { at_us: self.site.now_us, what: scenario::What::Fault(fault.clone()) });
         health::health_changes(&mut self.site, &*fault);

@@ -4,17 +4,21 @@
 //! the actors that it is handed. The site calls no actor: it only schedules their events.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use lockstep_core::member::raft::Role;
+use lockstep_core::member::repair::Flags;
+use lockstep_core::member::repair::files::Files;
 use lockstep_core::ports::clock::Instant;
 
-use super::cluster::Cluster;
 use super::events::{Class, Happening, What};
-use super::health::Monitor;
-use super::naming::Naming;
-use super::peers::Peering;
-use super::stalls::Stalls;
-use super::wiped::Wiped;
+use super::state::cluster::Cluster;
+use super::state::monitor::Monitor;
+use super::state::naming::Naming;
+use super::state::peering::Peering;
+use super::state::peering::Running;
+use super::state::stalls::Stalls;
+use super::state::wiped::Wiped;
 use crate::check::{Checker, Objection, Seen};
 use crate::choices::{Choices, Point, Stage};
 use crate::director::Director;
@@ -22,6 +26,7 @@ use crate::facts::Fact;
 use crate::knobs::Knobs;
 use crate::limits::Met;
 use crate::machine::{Machine, Place};
+use crate::member::SimMember;
 use crate::member::server::SimServer;
 use crate::network::Network;
 use crate::profiler::{self, Part};
@@ -377,4 +382,70 @@ impl Site {
             self.wake(id);
         }
     }
+
+    pub(super) fn is_operated(&self) -> bool {
+        matches!(self.naming, Naming::Flags { .. })
+    }
+
+    /// The ID under which this machine has last booted.
+    pub(super) fn id_at(&self, at: u64) -> u64 {
+        self.machines.get(&at).map_or(at, |machine| machine.member.id())
+    }
+
+    /// The machine of a member; 0 if no member has listed it.
+    pub(super) fn home_of(&self, id: u64) -> u64 {
+        match &self.naming {
+            Naming::Numbers => id,
+            Naming::Flags { homes, .. } => homes.get(&id).copied().unwrap_or(0),
+        }
+    }
+
+    pub(super) fn was_wiped(&self, id: u64) -> bool {
+        self.wiped.members.contains(&id)
+    }
+
+    /// Whether this machine is used by a member that was neither removed nor lost. The member may be down.
+    pub(super) fn takes_part(&self, id: u64) -> bool {
+        self.machines.get(&id).is_some_and(|machine| machine.place == Place::Member)
+    }
+
+    /// Whether the supervisor of this machine starts its process.
+    pub(super) fn is_wanted(&self, at: u64) -> bool {
+        !self.must_stay_down(at) && matches!(self.machines[&at].place, Place::Member | Place::Wiped)
+    }
+
+    pub(super) fn running(&self, at: u64) -> Option<Running<'_>> {
+        let member = &self.machines.get(&at)?.member;
+        self.peerings.get(&at).filter(|_| member.is_up()).map(|peering| Running { member, peering })
+    }
+
+    pub(super) fn running_mut(&mut self, at: u64) -> Option<(&mut Peering, &mut SimMember)> {
+        let member = &mut self.machines.get_mut(&at)?.member;
+        self.peerings.get_mut(&at).filter(|_| member.is_up()).map(|peering| (peering, member))
+    }
+
+    pub(super) fn files_of(&self, id: u64) -> Files {
+        let disk = Arc::new(self.machines[&id].member.disk().clone());
+        Files { disk: disk.clone(), wal_disk: disk, wal_dir: self.machines[&id].flags.wal_dir.to_owned() }
+    }
+
+    pub(super) fn repair_flags(&self) -> Flags {
+        Flags { auto_repair: self.knobs.auto_repair > 0, auto_rejoin: self.knobs.auto_rejoin > 0 }
+    }
+
+    pub(super) fn has_replica_flag(&self, id: u64) -> bool {
+        self.machines.get(&id).is_some_and(|machine| machine.member.has_replica_flag)
+    }
+
+    /// Like [`Site::start_after`], but replaces a start that is planned.
+    pub(super) fn restart_after(&mut self, id: u64, wait_us: u64) {
+        self.events.retain(|_, it| it.member != id || !matches!(it.what, What::Start));
+        self.machine(id).starting = false;
+        self.start_after(id, wait_us);
+    }
+}
+
+/// A promise about files or stores, which the checker `healing` cannot see.
+pub(super) fn demand(holds: bool, member: u64, place: &'static str) -> Result<(), Failure> {
+    if holds { Ok(()) } else { Err(Failure { checker: "healing", place, story: format!("member {member}: {place}") }) }
 }

@@ -1,40 +1,12 @@
 //! Disks that hang. The event that completes a disk operation is held back while a fault stalls that disk, so the
 //! member's stage stays busy, as its thread would in a system call.
 
-use std::collections::BTreeMap;
-
 use super::Simulation;
 use super::events::What;
 use super::site::{Failure, Site};
+use super::state::stalls::Held;
 use crate::choices::Stage;
 use crate::machine::Files;
-
-#[derive(Default)]
-pub(super) struct Stalls {
-    /// One element for each stall that lasts, with its member.
-    hung: Vec<(u64, Files)>,
-    /// The additional duration of every operation, on all members.
-    slow_by_us: u64,
-    held: BTreeMap<u64, Vec<Held>>,
-}
-
-/// The event that completes a disk operation.
-struct Held {
-    boot: u64,
-    what: What,
-    files: Files,
-    since_us: u64,
-}
-
-impl Stalls {
-    pub(super) fn affects(&self, id: u64) -> bool {
-        self.slow_by_us > 0 || self.hung.iter().any(|(member, _)| *member == id)
-    }
-
-    fn hangs(&self, id: u64, files: Files) -> bool {
-        self.hung.contains(&(id, files)) || self.hung.contains(&(id, Files::Both))
-    }
-}
 
 impl Simulation {
     /// Executes an event of a member, unless it has to wait for a stalled disk.

@@ -1,30 +1,28 @@
 //! A process until it has booted: carries out the steps of the core's [`Start`].
 
 use lockstep_core::member::life_cycle::callers::{Caller, LISTEN_MS};
-use lockstep_core::member::life_cycle::evidence::{Boot, Entry, Force};
+use lockstep_core::member::life_cycle::evidence::{Boot, Entry};
 use lockstep_core::member::life_cycle::{LogEnd, Seat, Start, Step};
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::border::Border;
 use lockstep_core::member::membership::generation::Generation;
 use lockstep_core::member::membership::guard::{ForeignCluster, Guard, Local, judge};
-use lockstep_core::member::repair::boot_repair::Setup;
-use lockstep_core::member::repair::rejoin::{Applicant, Heard};
+use lockstep_core::member::repair::rejoin::Heard;
 use lockstep_core::member::{boot, bump};
 use lockstep_core::wal::Wal;
 
 use super::events::What;
-use super::fleet::Deed;
-use super::naming::{TOKEN, home};
-use super::peers::Peering;
+use super::fleet::deeds::Deed;
 use super::process::{NO_START, REFUSED};
 use super::site::{Failure, Site};
+use super::state::naming::{TOKEN, home};
+use super::state::peering::Peering;
 use super::{Simulation, drawing, guard, v2};
 use crate::check::Seen;
 use crate::choices::Point;
 use crate::facts::{BUG, Fact};
 use crate::fault::change::peer_url;
 use crate::knobs::BEAT_US;
-use crate::machine::Place;
 use crate::member::Event;
 
 impl Simulation {
@@ -228,39 +226,6 @@ impl Simulation {
 }
 
 impl Site {
-    /// Whether the supervisor of this machine starts its process.
-    pub(super) fn is_wanted(&self, at: u64) -> bool {
-        !self.must_stay_down(at) && matches!(self.machines[&at].place, Place::Member | Place::Wiped)
-    }
-
-    /// Also asks the peers about a force.
-    pub(super) fn examine(&self, at: u64) -> Start {
-        let force = match &self.machines[&at].flags {
-            flags if flags.order.is_some() => Force::Ordered,
-            flags if flags.forces => Force::Flag,
-            _ => Force::Off,
-        };
-        let mut start = Start::examine(self.setup(at, 0), force);
-        if let Step::Survey { urls, .. } = start.step() {
-            self.survey(at, &mut start, &urls);
-        }
-        start
-    }
-
-    /// What a process knows before its boot.
-    pub(super) fn setup(&self, at: u64, nonce: u64) -> Setup {
-        let named = |at: u64| (format!("m{at}"), vec![peer_url(self.machines[&at].home)]);
-        let ((name, peer_urls), is_replica) = (named(at), self.has_replica_flag(at));
-        let token = (!self.machines[&at].flags.joins).then(|| TOKEN.to_owned());
-        let applicant = Applicant { name, peer_urls, token, nonce, is_replica, ..Applicant::default() };
-        let others = self.others(at).into_iter().map(named).collect();
-        Setup { flags: self.repair_flags(), files: self.files_of(at), applicant, others }
-    }
-
-    fn survey(&self, at: u64, start: &mut Start, urls: &[String]) {
-        start.hear_cluster(&Vec::from_iter(urls.iter().map(|url| self.sight(at, url, start.bid()))));
-    }
-
     fn ask_peers(&mut self, at: u64, local: Local, peers: &[Member], foreign: ForeignCluster) -> Result<(), String> {
         let answers = Vec::from_iter(peers.iter().map(|peer| self.members_at(at, peer)));
         peers.iter().zip(&answers).try_for_each(|(peer, answer)| judge(local, peer, answer, foreign).map(drop))?;

@@ -2,16 +2,21 @@
 //!
 //! A peer answers if it is not paused, and the links in both directions are open.
 
+use lockstep_core::member::life_cycle::Start;
+use lockstep_core::member::life_cycle::evidence::Force;
 use lockstep_core::member::life_cycle::force::{Bid, Runner, Sighting};
 use lockstep_core::member::life_cycle::{LogEnd, Reply, Step};
 use lockstep_core::member::membership::Member;
 use lockstep_core::member::membership::guard::Answer;
 use lockstep_core::member::repair::Obstacle;
+use lockstep_core::member::repair::boot_repair::Setup;
+use lockstep_core::member::repair::rejoin::Applicant;
 use lockstep_core::member::repair::rejoin::Heard;
 
-use super::naming::number_in;
-use super::peers::Running;
 use super::site::Site;
+use super::state::naming::TOKEN;
+use super::state::naming::number_in;
+use crate::fault::change::peer_url;
 
 impl Site {
     /// The machine whose process has this peer URL.
@@ -20,23 +25,9 @@ impl Site {
         self.machines.iter().find(|(_, machine)| machine.home == home && machine.has_process()).map(|(at, _)| *at)
     }
 
-    pub(super) fn are_linked(&self, one: u64, other: u64) -> bool {
-        self.network.is_open(one, other) && self.network.is_open(other, one)
-    }
-
-    /// The member at the machine `to`, if it has booted and `from` can call it.
-    pub(super) fn reach(&self, from: u64, to: u64) -> Option<Running<'_>> {
-        self.running(to).filter(|_| self.can_ask(from, to))
-    }
-
     pub(super) fn hear(&self, by: u64, url: &str) -> Heard {
         let answers = |at: &u64| self.are_linked(by, *at) && self.machines[at].paused_until_us <= self.now_us;
         self.process_at(url).filter(answers).map_or(Heard::Silent, |at| self.heard_at(at))
-    }
-
-    /// The question takes the detour of Raft's messages, if they have one.
-    pub(super) fn can_question(&self, by: u64, at: u64) -> bool {
-        self.via(by, at).map_or(self.can_ask(by, at), |via| self.can_ask(by, via) && self.can_ask(via, at))
     }
 
     pub(super) fn members_at(&self, by: u64, peer: &Member) -> Answer {
@@ -93,5 +84,33 @@ impl Site {
             (_, Some(patient)) => Heard::Applicant(patient.repair.presence()),
             _ => Heard::Silent,
         }
+    }
+
+    /// Also asks the peers about a force.
+    pub(super) fn examine(&self, at: u64) -> Start {
+        let force = match &self.machines[&at].flags {
+            flags if flags.order.is_some() => Force::Ordered,
+            flags if flags.forces => Force::Flag,
+            _ => Force::Off,
+        };
+        let mut start = Start::examine(self.setup(at, 0), force);
+        if let Step::Survey { urls, .. } = start.step() {
+            self.survey(at, &mut start, &urls);
+        }
+        start
+    }
+
+    /// What a process knows before its boot.
+    pub(super) fn setup(&self, at: u64, nonce: u64) -> Setup {
+        let named = |at: u64| (format!("m{at}"), vec![peer_url(self.machines[&at].home)]);
+        let ((name, peer_urls), is_replica) = (named(at), self.has_replica_flag(at));
+        let token = (!self.machines[&at].flags.joins).then(|| TOKEN.to_owned());
+        let applicant = Applicant { name, peer_urls, token, nonce, is_replica, ..Applicant::default() };
+        let others = self.others(at).into_iter().map(named).collect();
+        Setup { flags: self.repair_flags(), files: self.files_of(at), applicant, others }
+    }
+
+    pub(super) fn survey(&self, at: u64, start: &mut Start, urls: &[String]) {
+        start.hear_cluster(&Vec::from_iter(urls.iter().map(|url| self.sight(at, url, start.bid()))));
     }
 }

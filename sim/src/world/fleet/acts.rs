@@ -1,28 +1,23 @@
 //! Carries out what the operator does to a machine.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::sync::Arc;
+use std::error::Error;
 
-use lockstep_core::interop::store::{Export, For};
-use lockstep_core::member::boot::{self, STORE_PATH, WAL_DIR};
-use lockstep_core::member::repair::Part;
-use lockstep_core::member::skip::Plan;
-use lockstep_core::mvcc::View;
-use lockstep_core::ports::disk::Disk;
+use lockstep_core::member::boot::STORE_PATH;
+use lockstep_core::member::life_cycle::recovery::Survey;
 
-use super::Scene;
 use super::answers::large_value;
-use super::host::{SEPARATE_WAL_DIR, Volume};
-use super::ledger::{KEY_PREFIX, Past, Saved, Truth};
+use super::changes::KILLED;
+use super::host::Volume;
+use super::ledger::Writes;
+use super::ledger::{KEY_PREFIX, Truth};
+use super::volumes::{move_log, restore};
 use crate::disk::Loss;
 use crate::fault::operator::{Act, Verb};
 use crate::machine::Place;
-use crate::network::Network;
-use crate::restored;
 use crate::world::Simulation;
-
-const KILLED: &str = "operator";
+use crate::world::state::naming::home;
+use crate::world::state::naming::number_in;
 
 impl Simulation {
     /// The error says why the act has no effect on any of its machines.
@@ -38,12 +33,6 @@ impl Simulation {
             return scene.retain(&act.machines);
         }
         act.machines.iter().map(|at| self.operate_on(*at, act)).reduce(Result::or).unwrap_or(Ok(()))
-    }
-
-    /// The process ends, and its supervisor starts no other one.
-    pub(super) fn disable(&mut self, at: u64) {
-        self.site.machine(at).place = Place::Spare;
-        self.kill(at, KILLED);
     }
 
     fn operate_on(&mut self, at: u64, act: &Act) -> Result<(), String> {
@@ -155,78 +144,40 @@ impl Simulation {
             places.first().map(|_| note(truth)).ok_or("it has no such data, and only restarts".to_owned())
         })
     }
-}
 
-impl Scene<'_> {
-    /// The supervisor starts the process after this time, unless it does that already.
-    pub(super) fn enable(&mut self, at: u64, wait_us: u64) {
-        if !self.site.is_wanted(at) {
-            self.site.machine(at).place = Place::Member;
-            self.site.restart_after(at, wait_us);
+    /// The machine `at` is the endpoint. The operator reaches isolated machines, too.
+    fn recover(&mut self, at: u64) -> Result<(), Box<dyn Error>> {
+        let scene = self.scene();
+        let survey = Survey::take(&scene, &[format!("http://m{at}:2379")], &[], false)?;
+        let (chosen, best) = (survey.best(), number_in(&survey.best().url));
+        survey.check_waiting(chosen.last())?;
+        let seen = survey.survivors.iter().map(|one| one.revision).fold(0, i64::max);
+        // Some operators give `--force-new-cluster-bump-amount`, with a number that may be too small.
+        let amount = if seen % 4 == 0 { 2 + seen % 100 } else { 0 };
+        let (former, mut answered) = (scene.hosts[&best].volume.truth.past.clone(), Writes::new());
+        let members = scene.running(at).ok_or("it has not booted")?.membership().members();
+        for other in members.filter(|member| !member.client_urls.is_empty()).map(home) {
+            let truth = &scene.hosts[&other].volume.truth;
+            if scene.answers(other) && truth.past == former {
+                answered.extend(&truth.writes);
+            }
         }
-    }
-
-    /// Gives the machine the volume that its host has now. It has no process.
-    pub(super) fn mount(&mut self, at: u64) {
-        let (volume, machine) = (&self.hosts[&at].volume, self.site.machine(at));
-        machine.member.replace_disk(volume.disk.clone());
-        (machine.flags.wal_dir, machine.flags.capacity_bytes) = (volume.wal_dir(), volume.capacity_bytes);
-        // Only then does its member scrub its store.
-        machine.needs = volume.truth.lacks_values.then_some(Part::Store);
-    }
-
-    fn isolate(&mut self, at: u64, is_isolated: bool) {
-        let now = self.now;
-        self.host(at).steady_since = now;
-        if std::mem::replace(&mut self.host(at).is_isolated, is_isolated) == is_isolated {
-            return;
+        self.kill(best, "recovery");
+        self.site.machine(best).flags.order = Some(amount);
+        let started = self.start(best);
+        self.site.note(started);
+        self.site.machine(best).flags.order = None;
+        let mut scene = self.scene();
+        scene.site.running_mut(best).ok_or("the chosen member does not start")?.1.has_replica_flag = false;
+        scene.say(best, "is recovered");
+        scene.judge(best, |ledger, truth| ledger.recovers(truth, &former, answered));
+        let forced = scene.hosts[&best].volume.truth.past.clone();
+        for other in survey.survivors.iter().map(|one| number_in(&one.url)).filter(|other| *other != best) {
+            self.scene().judge(other, |ledger, truth| truth.is_left_out = ledger.succeeds(&forced, &truth.past));
+            self.site.running_mut(other).expect("it has survived").0.is_left_out = true;
+            let left = self.leave(other);
+            self.site.note(left);
         }
-        let change = if is_isolated { Network::cut } else { Network::uncut };
-        for other in self.site.ids().into_iter().filter(|other| *other != at) {
-            change(&mut self.site.network, at, other);
-            change(&mut self.site.network, other, at);
-        }
-    }
-
-    pub(super) fn save(&mut self, at: u64, view: Arc<View>) -> Result<(), String> {
-        let (saved, mut file) = (Saved::of(&view), Vec::new());
-        saved.writes.first().ok_or("it has no data")?;
-        Export::new(view, For::Restore).and_then(|export| export.write(&mut file)).map_err(|it| it.to_string())?;
-        self.operator.backups.insert(at, (file, saved));
         Ok(())
     }
-
-    /// As in the runbook, the command names all initial machines, whatever the flags of the server say.
-    pub(super) fn restored(&self, at: u64, from: u64) -> Result<Volume, String> {
-        let (file, saved) = self.operator.backups.get(&from).ok_or("there is no such snapshot")?;
-        if at > self.site.knobs.members {
-            return Err("it is a spare".to_owned());
-        }
-        let (local, initial_members) = self.site.initial(at, &Vec::from_iter(1..=self.site.knobs.members));
-        let usual = self.site.machines[&at].member.setup().boot_config(local.member_id);
-        let config = boot::Config { cluster_id: local.cluster_id, initial_members, ..usual };
-        let truth = Truth { past: Past::Restored(saved.clone()), writes: saved.writes.clone(), ..Truth::default() };
-        Ok(Volume {
-            disk: restored::disk_of(config, file, Plan::Skip { after: 0, seen: 0 }),
-            truth,
-            ..Volume::default()
-        })
-    }
-}
-
-/// The command gets no `--wal-dir`, so a separate log stays.
-fn restore(volume: &mut Volume, mut restored: Volume) {
-    for path in volume.disk.files().iter().filter(|path| path.starts_with(SEPARATE_WAL_DIR)) {
-        volume.disk.contents(path).and_then(|bytes| restored.disk.plant(path, &bytes)).expect("it is listed");
-        (restored.has_wal_dir, restored.truth.lacks_log) = (true, true);
-    }
-    *volume = restored;
-}
-
-fn move_log(Volume { disk, has_wal_dir, .. }: &mut Volume) -> io::Result<()> {
-    disk.rename(WAL_DIR, SEPARATE_WAL_DIR)?;
-    disk.sync_dir("member")?;
-    disk.sync_dir("")?;
-    *has_wal_dir = true;
-    Ok(())
 }

@@ -153,20 +153,6 @@ impl Ledger {
         *cursor = Cursor { past: truth.past.clone(), revision: view.rev() };
     }
 
-    /// The member must show the writes of its snapshot, and the first `after` ones that its history has acknowledged.
-    pub(super) fn demand_writes(&mut self, truth: &Truth, after: u64, shown: &Writes, place: &'static str) {
-        let lineage = self.lineage(&truth.past).expect("it has committed a request");
-        let earlier = lineage.acknowledged.iter().filter(|(_, nth)| **nth < after).map(|(number, _)| *number);
-        let lost = earlier.filter(|number| !shown.contains(number)).collect();
-        if let Past::Restored(saved) = &lineage.beginning {
-            sometimes!("judged: fleet serves restored writes");
-            if let Some(lost) = saved.writes.difference(shown).next().copied() {
-                self.object(place, &format!("serves without write {lost} of its snapshot"));
-            }
-        }
-        self.loses(&truth.past, lost, &[], place, "serves without");
-    }
-
     fn demand_one_change(&mut self, truth: &Truth, revision: i64, key: &Bytes) {
         let lineage = self.lineage(&truth.past).expect("it has committed a request");
         if lineage.changes.insert(revision, key.clone()).is_some_and(|other| other != key) {

@@ -5,20 +5,17 @@ use lockstep_core::member::membership::{DEFAULT_MAX_LEARNERS, Member, replica};
 use lockstep_core::member::raft::Role;
 use lockstep_core::member::repair::precheck::{self, Condition};
 
+use super::Retention;
 use super::Scene;
 use super::host::Volume;
 use crate::fault::change::peer_url;
 use crate::fault::operator::Verb;
+use crate::machine::Place;
 use crate::world::Simulation;
 use crate::world::cluster::JOIN_US;
-use crate::world::naming::home;
+use crate::world::state::naming::home;
 
-/// A `member retain` that has passed its check.
-pub(super) struct Retention {
-    /// The machine that gets its requests.
-    by: u64,
-    surplus: Vec<Member>,
-}
+pub(super) const KILLED: &str = "operator";
 
 impl Scene<'_> {
     /// `member add`, and the flags that it prints.
@@ -73,8 +70,8 @@ impl Scene<'_> {
 
 impl Simulation {
     /// At each tick. Once they are all removed, their volumes are deleted, as the chart does.
-    pub(super) fn remove_surplus(&mut self, at: u64) -> Option<()> {
-        let mut scene = self.scene();
+    pub(in crate::world) fn remove_surplus(&mut self, at: u64) -> Option<()> {
+        let mut scene = self.fleet.as_mut()?.at(&mut self.site);
         let retention = scene.operator.retention.as_ref().filter(|it| it.by == at)?;
         let membership = scene.running(at)?.membership();
         if let Some(id) = retention.surplus.iter().map(|member| member.id).find(|id| !membership.is_removed(*id)) {
@@ -89,5 +86,11 @@ impl Simulation {
             self.scene().mount(other);
         }
         Some(())
+    }
+
+    /// The process ends, and its supervisor starts no other one.
+    pub(super) fn disable(&mut self, at: u64) {
+        self.site.machine(at).place = Place::Spare;
+        self.kill(at, KILLED);
     }
 }

@@ -1,17 +1,15 @@
 //! The client of each machine. It puts keys that are used once, reads them, watches all keys, and abandons leases.
 //! `answers.rs` judges what it is told.
 
-use std::collections::BTreeMap;
-
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
-use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::WatchResponse;
 use lockstep_proto::etcdserverpb::watch_request::RequestUnion;
 use lockstep_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
 use super::Scene;
-use super::answers::{Cursor, Lease, Write};
+use super::answers::Lease;
+use super::host::Request;
 use super::ledger::writes_in;
 use crate::grpc;
 use crate::member::{Caller, Origin, Told};
@@ -20,29 +18,6 @@ use crate::ops::watch::Heard;
 const STREAM: Origin = Origin::WatchStream(1);
 /// The client asks for a lease with one of so many writes.
 const WRITES_A_LEASE: u64 = 5;
-
-#[derive(Default)]
-pub(super) struct Client {
-    /// By the ID of the request.
-    pub open: BTreeMap<u64, Request>,
-    pub is_watching: bool,
-    pub cursor: Cursor,
-    /// When a write, a read and the watch were last answered.
-    pub served: [Option<Instant>; 3],
-}
-
-pub(super) enum Request {
-    Write(Write),
-    /// So many writes were acknowledged before it was sent.
-    Read {
-        after: u64,
-        sent: Instant,
-    },
-    Grant {
-        lease: Lease,
-        expires: Instant,
-    },
-}
 
 impl Scene<'_> {
     /// The member serves clients.

@@ -13,8 +13,8 @@ use lockstep_proto::raftpb::MessageType::{MsgApp, MsgAppResp, MsgHeartbeat, MsgS
 use lockstep_proto::raftpb::{Entry, EntryType, Message};
 
 use super::Scene;
+use super::host::Jobs;
 use super::host::Process;
-use super::jobs::Jobs;
 use super::ledger::{Past, writes_in, writes_up_to};
 use crate::check::request_of;
 use crate::fault::change::peer_url;
@@ -24,7 +24,7 @@ use crate::member::Event;
 use crate::member::Report;
 use crate::world::Simulation;
 use crate::world::events::What;
-use crate::world::naming::home;
+use crate::world::state::naming::home;
 
 /// A member gets requests, and is surveyed, once in so many ticks.
 const REQUEST_TICKS: u64 = 7;
@@ -88,10 +88,8 @@ pub(in crate::world) enum Deed<'a> {
 
 impl Simulation {
     pub(in crate::world) fn observe(&mut self, at: u64, deed: Deed) {
-        let Some(fleet) = &mut self.fleet else { return };
-        fleet.at(&mut self.site).observe(at, deed);
-        if let Deed::Ticks = deed {
-            self.remove_surplus(at);
+        if let Some(fleet) = &mut self.fleet {
+            fleet.at(&mut self.site).observe(at, deed);
         }
     }
 

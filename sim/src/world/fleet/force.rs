@@ -8,8 +8,8 @@ use super::Scene;
 use super::ledger::{Past, Writes};
 use crate::machine::Flags;
 use crate::world::events::What;
-use crate::world::naming::{home, number_in};
-use crate::world::peers::Running;
+use crate::world::state::naming::{home, number_in};
+use crate::world::state::peering::Running;
 
 impl Scene<'_> {
     /// At each tick, as `src/server/jobs/rivals.rs` does.

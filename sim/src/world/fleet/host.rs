@@ -1,11 +1,16 @@
 //! What the fleet knows about a machine: its volumes, its client, and what its process has done.
 
 use lockstep_core::member::boot::WAL_DIR;
+use lockstep_core::member::jobs::corruption::Reached;
+use lockstep_core::member::jobs::log_check::End;
+use lockstep_core::mvcc::HashKv;
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::RevisionSkip;
+use std::collections::BTreeMap;
 
-use super::clients::Client;
-use super::jobs::Jobs;
+use super::answers::Cursor;
+use super::answers::Lease;
+use super::answers::Write;
 use super::ledger::{Past, Truth};
 use crate::disk::MemDisk;
 
@@ -51,6 +56,41 @@ pub(super) struct Process {
     /// The ledger knows its writes up to this revision.
     pub shown_revision: i64,
     pub ticks: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Client {
+    /// By the ID of the request.
+    pub open: BTreeMap<u64, Request>,
+    pub is_watching: bool,
+    pub cursor: Cursor,
+    /// When a write, a read and the watch were last answered.
+    pub served: [Option<Instant>; 3],
+}
+
+pub(super) enum Request {
+    Write(Write),
+    /// So many writes were acknowledged before it was sent.
+    Read {
+        after: u64,
+        sent: Instant,
+    },
+    Grant {
+        lease: Lease,
+        expires: Instant,
+    },
+}
+
+#[derive(Default)]
+pub(super) struct Jobs {
+    pub leader: u64,
+    pub leader_since: Instant,
+    /// Where the log has ended before this leader.
+    pub unchecked: Option<End>,
+    /// The commit indexes at which the process began or a stream ended, until a replica has compared them.
+    pub breaks: Vec<u64>,
+    /// When the replica has asked, what it had reached, and its leader's hash. The comparison follows a later read.
+    pub asked: Option<(Instant, Reached, HashKv)>,
 }
 
 impl Host {

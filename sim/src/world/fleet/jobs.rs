@@ -5,24 +5,12 @@ use lockstep_core::member::jobs::log_check::{End, Finding, Sample};
 use lockstep_core::member::life_cycle::record_stop;
 use lockstep_core::member::raft::{Role, Status};
 use lockstep_core::member::repair::Cause;
-use lockstep_core::mvcc::HashKv;
 use lockstep_core::ports::clock::Instant;
 
 use super::Scene;
+use super::host::Jobs;
 use crate::world::events::What;
-use crate::world::peers::Running;
-
-#[derive(Default)]
-pub(super) struct Jobs {
-    pub leader: u64,
-    pub leader_since: Instant,
-    /// Where the log has ended before this leader.
-    unchecked: Option<End>,
-    /// The commit indexes at which the process began or a stream ended, until a replica has compared them.
-    pub breaks: Vec<u64>,
-    /// When the replica has asked, what it had reached, and its leader's hash. The comparison follows a later read.
-    asked: Option<(Instant, Reached, HashKv)>,
-}
+use crate::world::state::peering::Running;
 
 impl Jobs {
     pub(super) fn new(now: Instant, booted: &Status) -> Jobs {

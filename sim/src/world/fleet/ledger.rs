@@ -38,8 +38,8 @@ use lockstep_core::ports::clock::Instant;
 use lockstep_core::sometimes;
 
 use crate::limits::{Circumstance, LOST};
-use crate::world::naming::home;
 use crate::world::site::{Failure, Site};
+use crate::world::state::naming::home;
 
 pub(super) const KEY_PREFIX: &str = "write/";
 const REMOVES: &str = "another history removes a member";
@@ -564,6 +564,20 @@ impl Ledger {
 
     pub(super) fn lineage(&mut self, past: &Past) -> Option<&mut Lineage> {
         if let Past::Of(index) = past { Some(&mut self.lineages[*index]) } else { None }
+    }
+
+    /// The member must show the writes of its snapshot, and the first `after` ones that its history has acknowledged.
+    pub(super) fn demand_writes(&mut self, truth: &Truth, after: u64, shown: &Writes, place: &'static str) {
+        let lineage = self.lineage(&truth.past).expect("it has committed a request");
+        let earlier = lineage.acknowledged.iter().filter(|(_, nth)| **nth < after).map(|(number, _)| *number);
+        let lost = earlier.filter(|number| !shown.contains(number)).collect();
+        if let Past::Restored(saved) = &lineage.beginning {
+            sometimes!("judged: fleet serves restored writes");
+            if let Some(lost) = saved.writes.difference(shown).next().copied() {
+                self.object(place, &format!("serves without write {lost} of its snapshot"));
+            }
+        }
+        self.loses(&truth.past, lost, &[], place, "serves without");
     }
 }
 

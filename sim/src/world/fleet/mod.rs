@@ -1,11 +1,12 @@
 //! The fleet: the [operator](crate::fault::operator), clients and checker of a run in which the operator is the fault.
 //!
-//! Its machines are those of all runs, but their [IDs derive from flags](super::naming), and several clusters may run
+//! Its machines are those of all runs, but their [IDs derive from flags](super::state::naming), and several clusters may run
 //! at the same URLs. The other checkers know only one history, so they see nothing here.
 //!
 //! ```text
 //! plots    what a seed draws
 //! acts     carries out what the operator does
+//! volumes  the parts of these acts that end no process
 //! changes  the operator's changes of the membership
 //! rescue   `cluster recover` and `salvage`
 //! host     the volumes of a machine, and what is known about its process
@@ -24,7 +25,7 @@ mod acts;
 mod answers;
 mod changes;
 mod clients;
-mod deeds;
+pub(super) mod deeds;
 mod force;
 mod host;
 mod jobs;
@@ -32,18 +33,20 @@ mod ledger;
 mod outcome;
 pub(super) mod plots;
 mod rescue;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use lockstep_core::member::membership::Member;
 use lockstep_core::ports::clock::Instant;
 
-pub(super) use self::deeds::Deed;
 use self::host::Host;
+use self::ledger::Truth;
 use self::ledger::{Ledger, Saved};
 use super::Simulation;
-use super::peers::Running;
 use super::site::{Failure, Site};
+use super::state::peering::Running;
 
 pub(super) struct Fleet {
     hosts: BTreeMap<u64, Host>,
@@ -58,9 +61,16 @@ struct Operator {
     calm_since: Instant,
     /// The newest snapshot that was saved from each machine.
     backups: BTreeMap<u64, (Vec<u8>, Saved)>,
-    retention: Option<changes::Retention>,
+    retention: Option<Retention>,
     /// The machines of a cluster that the last acts have rolled back as a whole.
     reverted: Vec<u64>,
+}
+
+/// A `member retain` that has passed its check.
+struct Retention {
+    /// The machine that gets its requests.
+    by: u64,
+    surplus: Vec<Member>,
 }
 
 /// The fleet with its machines, for the duration of one event.
@@ -116,5 +126,11 @@ impl Scene<'_> {
 
     fn say(&mut self, at: u64, what: impl Display) {
         self.site.say(&format!("{at} {what}"));
+    }
+
+    /// Shows the ledger what a machine does with its volume.
+    fn judge(&mut self, at: u64, deed: impl FnOnce(&mut Ledger, &mut Truth)) {
+        (self.ledger.at, self.ledger.now) = (at, self.now);
+        deed(self.ledger, &mut self.hosts.get_mut(&at).expect("a machine of this fleet").volume.truth);
     }
 }

@@ -12,9 +12,9 @@ use lockstep_core::sometimes;
 use super::Scene;
 use super::answers::{Lease, TTL_MS};
 use super::host::Host;
-use super::ledger::{Ledger, Lineage, Past, Truth, Writes, writes_in};
+use super::ledger::{Lineage, Past, Truth, Writes, writes_in};
 use crate::limits::Circumstance;
-use crate::world::naming::home;
+use crate::world::state::naming::home;
 
 /// The end is judged if the operator has done nothing for so many election timeouts, and no less than by default.
 pub(super) const QUIET_TIMEOUTS: u64 = 20;
@@ -42,12 +42,6 @@ impl Scene<'_> {
                 self.judge(at, |ledger, _| ledger.object_in(circumstance, "two forced survivors serve", &story));
             }
         }
-    }
-
-    /// Shows the ledger what a machine does with its volume.
-    pub(super) fn judge(&mut self, at: u64, deed: impl FnOnce(&mut Ledger, &mut Truth)) {
-        (self.ledger.at, self.ledger.now) = (at, self.now);
-        deed(self.ledger, &mut self.hosts.get_mut(&at).expect("a machine of this fleet").volume.truth);
     }
 
     /// The writes of which these machines have a sound copy.

@@ -15,47 +15,9 @@ use lockstep_core::ports::disk::Disk;
 use lockstep_core::sometimes;
 
 use super::Scene;
-use super::ledger::{Writes, writes_in};
-use crate::world::naming::{home, number_in};
-use crate::world::{Simulation, salvage};
-
-impl Simulation {
-    /// The machine `at` is the endpoint. The operator reaches isolated machines, too.
-    pub(super) fn recover(&mut self, at: u64) -> Result<(), Box<dyn Error>> {
-        let scene = self.scene();
-        let survey = Survey::take(&scene, &[format!("http://m{at}:2379")], &[], false)?;
-        let (chosen, best) = (survey.best(), number_in(&survey.best().url));
-        survey.check_waiting(chosen.last())?;
-        let seen = survey.survivors.iter().map(|one| one.revision).fold(0, i64::max);
-        // Some operators give `--force-new-cluster-bump-amount`, with a number that may be too small.
-        let amount = if seen % 4 == 0 { 2 + seen % 100 } else { 0 };
-        let (former, mut answered) = (scene.hosts[&best].volume.truth.past.clone(), Writes::new());
-        let members = scene.running(at).ok_or("it has not booted")?.membership().members();
-        for other in members.filter(|member| !member.client_urls.is_empty()).map(home) {
-            let truth = &scene.hosts[&other].volume.truth;
-            if scene.answers(other) && truth.past == former {
-                answered.extend(&truth.writes);
-            }
-        }
-        self.kill(best, "recovery");
-        self.site.machine(best).flags.order = Some(amount);
-        let started = self.start(best);
-        self.site.note(started);
-        self.site.machine(best).flags.order = None;
-        let mut scene = self.scene();
-        scene.site.running_mut(best).ok_or("the chosen member does not start")?.1.has_replica_flag = false;
-        scene.say(best, "is recovered");
-        scene.judge(best, |ledger, truth| ledger.recovers(truth, &former, answered));
-        let forced = scene.hosts[&best].volume.truth.past.clone();
-        for other in survey.survivors.iter().map(|one| number_in(&one.url)).filter(|other| *other != best) {
-            self.scene().judge(other, |ledger, truth| truth.is_left_out = ledger.succeeds(&forced, &truth.past));
-            self.site.running_mut(other).expect("it has survived").0.is_left_out = true;
-            let left = self.leave(other);
-            self.site.note(left);
-        }
-        Ok(())
-    }
-}
+use super::ledger::writes_in;
+use crate::world::salvage;
+use crate::world::state::naming::{home, number_in};
 
 impl Scene<'_> {
     /// `cluster recover --dry-run` at a member without a leader, if all that run are alike in that and in their list.
@@ -115,7 +77,7 @@ impl Scene<'_> {
     }
 
     /// Whether the client port of this machine answers.
-    fn answers(&self, at: u64) -> bool {
+    pub(super) fn answers(&self, at: u64) -> bool {
         let machine = &self.site.machines[&at];
         (machine.member.is_up() || machine.patient.is_some()) && machine.paused_until_us <= self.site.now_us
     }

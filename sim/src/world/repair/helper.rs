@@ -12,32 +12,22 @@ use lockstep_core::mvcc::read::Revision;
 use lockstep_core::ports::clock::Instant;
 use prost::Message;
 
-use super::patient::News;
-use super::{Step, demand};
+use super::Hearing;
 use crate::facts::{Fact, RepairFact};
 use crate::fault::change::{self, Change};
 use crate::machine::Place;
 use crate::scenario::MOST_MEMBERS;
-use crate::world::events::What;
-use crate::world::fleet::Deed;
-use crate::world::naming::TOKEN;
+use crate::world::events::{News, RepairStep, What};
+use crate::world::fleet::deeds::Deed;
 use crate::world::site::Phase;
+use crate::world::site::demand;
+use crate::world::state::naming::TOKEN;
 use crate::world::{Simulation, transport};
 
 /// After the safety phase, the limit on the rate of repairs sees this much more time. No run is long enough for it.
 const HOUR_MS: u64 = 3_600_000;
 
 type Reply<T> = Result<T, Declined>;
-
-pub(super) struct Hearing {
-    /// The machine at the applicant's peer URL.
-    member: u64,
-    applicant: Applicant,
-    /// That of the sponsor.
-    boot: u64,
-    /// `None` while the sponsor waits for its read.
-    change: Option<reconfigure::Change>,
-}
 
 impl Simulation {
     /// A second process with the flags of a member, and an empty directory, applies at `sponsor`.
@@ -157,7 +147,7 @@ impl Simulation {
         self.repairs.hearings.insert((sponsor, request), hearing);
         let has_leader = self.site.machines[&sponsor].member.status().is_some_and(|status| status.leader != 0);
         let wait_us = if has_leader { self.site.knobs.request_timeout_ms * 1_000 } else { 1 };
-        self.site.after(wait_us, 0, 0, What::Repair(Step::Heard { sponsor, request, is_ok: false }));
+        self.site.after(wait_us, 0, 0, What::Repair(RepairStep::Heard { sponsor, request, is_ok: false }));
         self.site.wake(sponsor);
     }
 

@@ -8,23 +8,21 @@ use lockstep_core::member::boot::{STORE_PATH, WAL_DIR};
 use lockstep_core::member::life_cycle::evidence::Log;
 use lockstep_core::member::life_cycle::{Seat, Start};
 use lockstep_core::member::membership::guard::Local;
-use lockstep_core::member::repair::Part;
-use lockstep_core::member::repair::boot_repair::{
-    Action, BootRepair, Delay, Input, LISTEN_LIMIT_MS, Outcome, Setup, Symptom,
-};
+use lockstep_core::member::repair::boot_repair::{Action, Delay, Input, LISTEN_LIMIT_MS, Outcome};
 use lockstep_core::member::repair::helper::Help;
 use lockstep_core::member::repair::rejoin::{Admission, Applicant, Heard, Presence, Verdict};
 use lockstep_core::sometimes;
 
-use super::{POLL_US, Step, demand};
+use super::POLL_US;
 use crate::disk::{Loss, MemDisk};
 use crate::facts::{Fact, RepairFact};
 use crate::fault::change::peer_url;
 use crate::machine::Patient;
 use crate::machine::Place::{Awaited, Lost, Member};
-use crate::world::events::What;
-use crate::world::fleet::Deed;
+use crate::world::events::{News, RepairStep};
+use crate::world::fleet::deeds::Deed;
 use crate::world::process::{OPERATOR_US, put_out_fuse};
+use crate::world::site::demand;
 use crate::world::site::{Failure, Site};
 use crate::world::{Simulation, transport};
 
@@ -32,69 +30,8 @@ use crate::world::{Simulation, transport};
 const CUT_EVERY: u64 = 3;
 const CUT_WITHIN: u64 = 48;
 
-pub(in crate::world) enum News {
-    /// A pause has ended, or an answer has arrived.
-    Input(Input),
-    /// A request that was sent at this time may have arrived.
-    Request(Action, u64),
-    /// The transfer of a store ends, which the peer has begun in this term.
-    Store { peer: u64, term: u64, body: Vec<u8> },
-}
-
 impl Simulation {
-    /// `--auto-rejoin`, for a member without entries. `owner` is that of an empty log.
-    pub(in crate::world) fn find_place(&mut self, id: u64, owner: Option<u64>, start: Start) {
-        if self.repairs.dismissed.remove(&id) && !self.site.was_wiped(id) {
-            self.forget_member(id, "files put aside");
-        }
-        let flags = &self.site.machines[&id].flags;
-        let initial = (!flags.joins).then(|| self.site.initial(id, &flags.named).0);
-        let repair = self.setup(id).empty(initial, owner);
-        self.admit_patient(id, start, repair);
-    }
-
-    pub(in crate::world) fn begin_repair(
-        &mut self,
-        id: u64,
-        start: Start,
-        part: Part,
-        symptom: Symptom,
-        reason: &str,
-    ) -> Result<(), Failure> {
-        let setup = self.setup(id);
-        self.site.say(&format!("{id:x} asks for a repair: {reason}"));
-        let machine = &self.site.machines[&id];
-        let (options, harm) = (machine.member.setup().boot_config(id).wal, machine.harm);
-        self.site.tell(id, Fact::Repair(RepairFact::Begins { reason, is_harmed: harm.store || harm.log }));
-        match setup.damaged(part, symptom, options) {
-            Ok(repair) => {
-                let keeps_log = repair.local().is_some();
-                let store_suffices = !harm.log && setup.flags.auto_repair && setup.files.peers().is_some();
-                self.site.needs_repair(id, if keeps_log { Part::Store } else { Part::Log });
-                self.admit_patient(id, start, repair);
-                demand(keeps_log || !store_suffices, id, "a sound log is given up")
-            }
-            Err(error) => self.patient_ends(id, Some(start), &error.to_string()),
-        }
-    }
-
-    /// That of a new process.
-    pub(super) fn setup(&mut self, id: u64) -> Setup {
-        self.repairs.lives += 1;
-        self.site.setup(id, self.repairs.lives)
-    }
-
-    fn admit_patient(&mut self, id: u64, start: Start, repair: BootRepair) {
-        self.tell_patient(id, repair.presence().nonce, 0, News::Input(Input::Due));
-        let machine = self.site.machine(id);
-        (machine.patient, machine.paused_until_us) = (Some(Box::new(Patient { start, repair })), 0);
-    }
-
-    pub(super) fn tell_patient(&mut self, member: u64, life: u64, wait_us: u64, news: News) {
-        self.site.after(wait_us, 0, 0, What::Repair(Step::Waiting { member, life, news }));
-    }
-
-    pub(super) fn patient_hears(&mut self, id: u64, life: u64, news: News) -> Result<(), Failure> {
+    fn patient_hears(&mut self, id: u64, life: u64, news: News) -> Result<(), Failure> {
         let machine = &self.site.machines[&id];
         if machine.patient.as_ref().is_none_or(|patient| patient.repair.presence().nonce != life) {
             return Ok(());
@@ -280,14 +217,15 @@ impl Simulation {
         }
     }
 
-    fn patient_ends(&mut self, id: u64, start: Option<Start>, reason: &str) -> Result<(), Failure> {
-        let _ = start.map(|mut start| start.end_repair());
-        let is_cut = self.site.machines[&id].member.disk().crashed();
-        sometimes!(is_cut, "power cut during a repair");
-        if !is_cut {
-            put_out_fuse(&mut self.site, id);
+    pub(in crate::world) fn repair_step(&mut self, step: RepairStep) -> Result<(), Failure> {
+        match step {
+            // The cluster becomes quiet before the end of the run.
+            _ if self.site.keepers_rest() => {}
+            RepairStep::Waiting { member, life, news } => self.patient_hears(member, life, news)?,
+            RepairStep::Heard { sponsor, request, is_ok } => self.judge_applicant(sponsor, request, is_ok),
+            RepairStep::Examine(member) => self.site.watch_healing(member),
         }
-        self.exit(id, &format!("is not repaired: {reason}"), None)
+        Ok(())
     }
 }
 

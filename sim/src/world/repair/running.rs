@@ -1,53 +1,28 @@
 //! What a running member does for its repair: carries out the actions of the core's [`Rounds`].
 
 use lockstep_core::member::boot::STORE_PATH;
-use lockstep_core::member::life_cycle::force::{PartnerWatch, spends_flag};
+use lockstep_core::member::life_cycle::force::spends_flag;
 use lockstep_core::member::life_cycle::{Ending, record_stop};
-use lockstep_core::member::membership::history::History;
-use lockstep_core::member::membership::{Member, reconfigure};
+use lockstep_core::member::membership::reconfigure;
 use lockstep_core::member::repair::files::Peers;
 use lockstep_core::member::repair::helper::{Help, Helper};
 use lockstep_core::member::repair::rejoin::{PROMOTION_PAUSE_MS, is_to_be_promoted};
 use lockstep_core::member::repair::rounds::{Action, Cluster, Outcome, Rounds};
-use lockstep_core::member::repair::rows::Question;
 use lockstep_core::member::repair::{Cause, Part};
 use lockstep_core::mvcc::read::Revision;
 use lockstep_core::mvcc::{Unmendable, View};
 use lockstep_core::sometimes;
 
-use super::{POLL_US, Repairs, demand};
+use super::{Keeper, POLL_US, Repairs};
 use crate::facts::{Fact, RepairFact};
 use crate::fault::change::{self, Change, peer_url};
 use crate::world::Simulation;
-use crate::world::events::What;
-use crate::world::fleet::Deed;
+use crate::world::events::{Chore, What};
+use crate::world::fleet::deeds::Deed;
 use crate::world::site::Site;
+use crate::world::site::demand;
 
 const UNASKED: &str = "the rows of a connected peer are not fetched";
-
-#[derive(Default)]
-pub(super) struct Keeper {
-    rounds: Rounds,
-    noted: Option<(History, Peers)>,
-    partner: PartnerWatch,
-    /// Whether it is a learner that has rejoined. As in a server, a process finds that out once, which is costly.
-    aspires: Option<bool>,
-    /// The peers that have answered in this round with an intact store; `None` if rows would suffice.
-    intact: Option<Vec<u64>>,
-    /// The peers that were connected at the last round, and those that may still supply a `wanted` row.
-    connected: Vec<u64>,
-    unasked: Vec<u64>,
-    wanted: Vec<Revision>,
-    /// How long the member has led with known damage; `None` if another fault may have hindered its handover.
-    led_ms: Option<u64>,
-}
-
-pub(in crate::world) enum Chore {
-    Upkeep,
-    Round,
-    /// A question that was sent at this time may have arrived.
-    Ask(Box<Member>, Question, u64),
-}
 
 impl Simulation {
     pub(in crate::world) fn start_chores(&mut self, id: u64) {

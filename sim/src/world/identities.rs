@@ -1,13 +1,6 @@
-//! Where the IDs of members come from. Everything else about a machine is the same in all runs.
-//!
-//! With an operator, IDs derive from flags, as in a server, and several clusters may run at the same URLs. In other
-//! runs, the ID of a member is the number of its machine, so scenarios, traces and checkers need only one name for
-//! both. A member that rejoins then gets the ID of a spare, and moves there with its files and its peer URL.
-//!
-//! The network always addresses machines.
+//! The IDs that a machine gives itself and others, by the [naming](super::state::naming) of the run.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lockstep_core::member::membership::guard::Local;
@@ -19,57 +12,11 @@ use lockstep_proto::raftpb::Message;
 
 use super::events::What;
 use super::site::Site;
+use super::state::naming::{Naming, TOKEN};
 use crate::fault::change::peer_url;
-use crate::knobs::Knobs;
 use crate::machine::Place;
-use crate::random::{Purpose, Random};
-
-/// The default of `--initial-cluster-token`.
-pub(super) const TOKEN: &str = "etcd-cluster";
-
-pub(super) enum Naming {
-    Numbers,
-    Flags {
-        /// The machine at the peer URL of each ID.
-        homes: BTreeMap<u64, u64>,
-        /// For nonces and election timeouts. Its seed is a knob, so a record needs no choices.
-        random: Box<Random>,
-    },
-}
-
-impl Naming {
-    pub(super) fn by_flags(knobs: &Knobs) -> Naming {
-        Naming::Flags {
-            homes: BTreeMap::new(),
-            random: Box::new(Random::new(knobs.scenario_seed(), Purpose::Elections)),
-        }
-    }
-
-    pub(super) fn note_home(&mut self, id: u64, at: u64) {
-        if let Naming::Flags { homes, .. } = self {
-            homes.insert(id, at);
-        }
-    }
-}
 
 impl Site {
-    pub(super) fn is_operated(&self) -> bool {
-        matches!(self.naming, Naming::Flags { .. })
-    }
-
-    /// The ID under which this machine has last booted.
-    pub(super) fn id_at(&self, at: u64) -> u64 {
-        self.machines.get(&at).map_or(at, |machine| machine.member.id())
-    }
-
-    /// The machine of a member; 0 if no member has listed it.
-    pub(super) fn home_of(&self, id: u64) -> u64 {
-        match &self.naming {
-            Naming::Numbers => id,
-            Naming::Flags { homes, .. } => homes.get(&id).copied().unwrap_or(0),
-        }
-    }
-
     /// The IDs of the machine `at`, and all members, of a cluster that the machines `named` bootstrap.
     pub(super) fn initial(&self, at: u64, named: &[u64]) -> (Local, Vec<Member>) {
         let member = |at: &u64| {
@@ -126,13 +73,4 @@ impl Site {
     pub(super) fn off_wire(&self, message: &mut Message) {
         (message.from, message.to) = (Some(self.id_at(message.from())), Some(self.id_at(message.to())));
     }
-}
-
-/// The number in a machine's peer URL or client URL.
-pub(super) fn number_in(url: &str) -> u64 {
-    url.strip_prefix("http://m").and_then(|rest| rest.split_once(':')?.0.parse().ok()).expect("the URL of a machine")
-}
-
-pub(super) fn home(member: &Member) -> u64 {
-    number_in(&member.peer_urls[0])
 }
