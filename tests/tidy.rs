@@ -25,6 +25,7 @@ type Rule = (&'static str, fn(&Tree) -> Vec<String>);
 const RULES: &[Rule] = &[
     ("dependencies go one way", direction),
     ("folders depend on those below them", orders),
+    ("no circle of files in the world", world_is_acyclic),
     ("only node/ adds methods to Node", node_methods),
     ("services read only with a right", cleared_views),
     ("a crate is named in one place", owners),
@@ -230,6 +231,8 @@ fn every_rule_can_fail() {
         ("folders", "src/server/loose.rs", "//! x", 1),
         ("folders", "sim/src/network.rs", "use crate::fault::Kind;\nuse crate::links::Links;", 1),
         ("folders", "sim/src/fault/a.rs", "use crate::world::Simulation;", 1),
+        ("no circle", "sim/src/world/a.rs", "use super::b::B;", 2),
+        ("no circle", "sim/src/world/a.rs", "use super::Simulation;", 0),
         ("a member owns", "src/server/api/a.rs", "static A: AtomicU64 = x;\nstatic B: HeaderName = y;", 1),
         ("tests use", "tests/it/api/a.rs", "fn put() {}\nlet deadline = Instant::now() + LIMIT;", 2),
         ("tests use", "tests/it/util/a.rs", "fn put() {}", 0),
@@ -322,6 +325,9 @@ fn every_rule_can_fail() {
         tree.add("src/core/lib.rs", "//! x\nmod wal;");
         tree.add("src/core/Cargo.toml", "[lib]\ntest = false\n");
         tree.add("tests/it/main.rs", "//! x");
+        if name.starts_with("no circle") {
+            tree.add("sim/src/world/b.rs", "use super::a::A;");
+        }
         tree.files.retain(|file| file.path != *path);
         tree.add(path, text);
         let (_, rule) = RULES.iter().find(|(rule, _)| rule.starts_with(name)).expect("a rule of this name");
@@ -385,6 +391,23 @@ fn orders(tree: &Tree) -> Vec<String> {
         }
     }
     found
+}
+
+/// It sees the paths that files name, but not the methods that they call.
+fn world_is_acyclic(tree: &Tree) -> Vec<String> {
+    let is_inside = |file: &&File| file.path.starts_with("sim/src/world/") && file.path != "sim/src/world/mod.rs";
+    let mut files = Vec::from_iter(tree.rust().filter(is_inside).map(|file| (file.module(), file)));
+    let modules = Vec::from_iter(files.iter().map(|(module, _)| module.clone()));
+    let owner = |path: Vec<String>| modules.iter().filter(|module| path.starts_with(module)).max_by_key(|it| it.len());
+    let used = |file: &File| BTreeSet::from_iter(file.paths.iter().filter_map(|(_, path)| owner(file.resolve(path)?)));
+    // A file that uses none of those that are left is in no circle.
+    while let Some(lowest) = files.iter().position(|(own, file)| {
+        let used = used(file);
+        files.iter().all(|(other, _)| other == own || !used.contains(other))
+    }) {
+        files.remove(lowest);
+    }
+    files.iter().map(|(_, file)| format!("{} is in a circle, or uses one", file.path)).collect()
 }
 
 fn node_methods(tree: &Tree) -> Vec<String> {

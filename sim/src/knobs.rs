@@ -243,7 +243,7 @@ knobs! {
     v2 = 0,
 
     /// If this is not 0, members publish their attributes at each start, and run the guard against a wiped member.
-    /// `strict_reconfig` implies this, and so does a `wipe` or a `replica` in a scenario.
+    /// `strict_reconfig` and `lease_checkpoint_ms` imply this, and so does a `wipe`, `replica` or `contend` line.
     /// Every run from a seed has it.
     publish = 0,
     /// If this is not 0, a member checks a membership change before it proposes it, as with `--strict-reconfig-check`.

@@ -93,7 +93,8 @@ fn operators_expose_careless_automation() {
         ("waiting-counts-as-dead", 182, "a read lacks an acknowledged write"),
         ("stranger-removes", 27, "another history removes a member"),
         ("stranger-sponsors", 63, "files are given up for another history"),
-        ("reused-term-unnoticed", 225, "a member has other data than its leader"),
+        // The data check would stop the member, too.
+        ("reused-term-unnoticed --knob data_check_ms=0", 225, "a member has other data than its leader"),
     ] {
         let run = format!("run --episode operators --seed {seed}");
         succeeds(&run);

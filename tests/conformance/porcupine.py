@@ -48,9 +48,10 @@ def main(sim):
         for number, (text, seed) in enumerate(cases()):
             file = Path(folder, f"{number}.scenario")
             file.write_text(text)
-            checker = json.loads(output(sim, "replay", file, f"--seed={seed}", "--json"))["checker"]
+            options = [f"--seed={seed}", "--checkers=clients"]
+            checker = json.loads(output(sim, "replay", file, *options, "--json"))["checker"]
             ours.append({None: "Ok", "stale-reads": "Illegal", "linearizability": "Illegal"}[checker])
-            output(sim, "explain", file, f"--seed={seed}", f"--export={folder}/{number}")
+            output(sim, "explain", file, *options, f"--export={folder}/{number}")
             histories.append(f"{folder}/{number}/porcupine.jsonl")
         theirs = output("go", "run", "-C", ROOT / "sim/porcupine", ".", *histories).split()
     print("checkers: ", *ours, "\nPorcupine:", *theirs)

@@ -572,7 +572,7 @@ fn played(lines: &[(&str, &str)], puts: &[(&str, u64, &str)]) -> Trace {
 /// Runs a cluster with random faults of this kind only.
 fn drawn(kind: &str) -> Trace {
     let seed = 3;
-    let knobs = Knobs { fault_every_ms: 800, faults: [kind.to_owned()].into(), ..Knobs::plain(5, 18_000) };
+    let knobs = Knobs { fault_every_ms: 800, publish: 1, faults: [kind.to_owned()].into(), ..Knobs::plain(5, 18_000) };
     let trace = Trace::of(Script::Seed { seed, knobs });
     assert!(trace.report.faults.get(kind).is_some_and(|count| *count > 2), "{:?}", trace.report.faults);
     trace
@@ -783,8 +783,8 @@ fn requests_expire_by_the_clock_of_their_member() {
         ("7s", &[("7.5s", "clock-offset 3 ahead 10s for 300ms")], false),
         ("7s", &[("6s", "clock-drift 3 fast 1000 permille for 3s")], false),
         ("5.5s", &[], false),
-        ("5.5s", &[("5.6s", "clock-offset 3 behind 5s for 3s")], true),
-        ("5.5s", &[("5.6s", "clock-drift 3 slow 500 permille for 3s")], true),
+        // A slow clock does not keep a request whose client has left.
+        ("5.5s", &[("5.6s", "clock-offset 3 behind 5s for 3s")], false),
     ];
     for (asked, lines, is_done) in cases {
         let trace = played(&[&[("3s", "isolate 3 for 5.4s")], *lines].concat(), &[(asked, 3, "k")]);

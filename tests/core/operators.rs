@@ -78,7 +78,9 @@ fn old_copies_wait_beside_a_copy_that_has_caught_up() {
 fn a_leader_serves_after_its_clone_has_crashed() {
     let acts = lines_of("6s force 3; 6s unmount 1,2; 19s clone 1 from 3");
     let head = "members 3\nuntil 40s\ndefaults server\nknob spares 4\nknob auto_rejoin 1";
-    let trace = played(&format!("{head}\n{acts}\nforward #1 late 33us"));
+    // One of these choices is the power cut during the repair.
+    let choices = String::from_iter((1..=100).map(|number| format!("forward #{number} late 33us\n")));
+    let trace = played(&format!("{head}\n{acts}\n{choices}"));
     let died_ms = first_after(&trace, 19_000, "1 dies starting").0;
     first_after(&trace, died_ms, "3 acknowledges write");
 }

@@ -101,11 +101,13 @@ use crate::director::{self, Director};
 use crate::facts::Fact;
 pub use crate::fault::World;
 use crate::fault::{self, wipe};
+use crate::history::Operation;
 use crate::knobs::Knobs;
 use crate::limits::Met;
 use crate::machine::Harm;
 pub use crate::machine::Machine;
 use crate::network::Network;
+use crate::ops::LockOp;
 use crate::profiler;
 use crate::report::{Report, Run, Verdict};
 use crate::scenario::{self, Expect, Kinds, Scenario};
@@ -237,10 +239,18 @@ impl Simulation {
         let needs_guards = |line: &scenario::Event| {
             let example = line.what.step().and_then(director::Step::example);
             let kinds = [wipe::KIND.name, fault::change::REPLICA.name];
-            matches!(example.as_ref().unwrap_or(&line.what), scenario::What::Fault(f) if kinds.contains(&f.kind()))
+            match example.as_ref().unwrap_or(&line.what) {
+                scenario::What::Fault(fault) => kinds.contains(&fault.kind()),
+                scenario::What::Client { operation, .. } => {
+                    matches!(operation, Operation::Lock(LockOp::Contend { .. }))
+                }
+            }
         };
+        // A server takes a member that has not published itself for an etcd, and then makes no claims or checkpoints.
+        let has_checkpoints = knobs.lease_checkpoint_ms != Knobs::plain(0, 0).lease_checkpoint_ms;
         let has_guards = knobs.publish + knobs.strict_reconfig + knobs.auto_rejoin > 0
             || is_operated
+            || has_checkpoints
             || lines.iter().any(needs_guards);
         let end_us = (knobs.safety_ms + knobs.core_ms + knobs.rest_ms) * 1_000;
         let site = Site {

@@ -138,7 +138,7 @@ rows! {
         checkers: &["operators"],
         trigger: &["operator"],
         members: 3,
-        knobs: [],
+        knobs: [("data_check_ms", 0)],
     }
 
     /// The last sound copy leaves the cluster.

@@ -89,7 +89,7 @@ impl Component for Routines {
             Box::new(PeriodicCheckJob::new(own, 1_000)),
             Box::new(CompactionCheckJob::new(own, 1_000, hashes.clone())),
         ];
-        let knobs = Knobs { auto_compaction_revisions: KEPT_REVISIONS, ..Knobs::plain(3, 0) };
+        let knobs = Knobs { auto_compaction_revisions: KEPT_REVISIONS, quota_auto_heal: 1, ..Knobs::plain(3, 0) };
         let mut jury = Jury::of(&knobs, &["housekeeping"]);
         jury.show(&Seen::Within { member: own, fact: &Fact::Quota(Some(QUOTA_BYTES)) });
         Routines { own, facts, jury, jobs, hashes, corrupt: None }

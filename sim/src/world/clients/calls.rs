@@ -201,6 +201,7 @@ impl Clients {
             (Operation::Lock(ask), Ok(response)) if ask.is_read() => {
                 ask.found(response, ask.key().and_then(|key| self.entries.get(&key).copied()))
             }
+            (_, Err(EtcdError::NoLeader)) if call.proposal.is_none() => super::refused(EtcdError::NoLeader),
             _ => operation.outcome(&result),
         };
         // Other checkers take an answer with a revision for a write.
