@@ -188,13 +188,13 @@ test-power: ## cut a member's power 300 times on ext4 and XFS, in some minutes (
 
 # --config adds to the rustflags of the user's cargo configuration. RUSTFLAGS, if set, would replace both.
 on_madsim = $${RUSTFLAGS:+env "RUSTFLAGS=$$RUSTFLAGS --cfg madsim"} $(CARGO) --config 'build.rustflags=["--cfg","madsim"]' \
-	$(1) -p lockstep-sim --bin lockstep-sim --features simulation --target-dir "$(SIM_TARGET)"
+	$(1) --target-dir "$(SIM_TARGET)"
 
 sim-build: ## build the simulator (release, with madsim; includes deliberate bugs, switched off)
-	LOCKSTEP_COMMIT="$(SIM_COMMIT)" $(call on_madsim,build) --release
+	LOCKSTEP_COMMIT="$(SIM_COMMIT)" $(call on_madsim,build) --release -p lockstep-sim --bin lockstep-sim --features simulation
 
-sim-check: ## type-check the simulator with madsim, as `make chaos` builds it
-	$(call on_madsim,check)
+sim-check: ## type-check the simulator's use of madsim, which only `make chaos` builds
+	$(call on_madsim,check) -p lockstep-madsim-check
 
 # The next build of the tests puts the plain simulator back.
 sim-for-tests:

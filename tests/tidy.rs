@@ -95,7 +95,7 @@ const ORDERS: &[(&str, &[&str])] = &[
         "connection", "peer", "telemetry", "pool", "wire", "environment",
     ]),
     ("sim", &[
-        "program", "runner", "shrink", "explain", "export",
+        "program", "runner", "sandbox", "shrink", "explain", "export",
         // The director's lines contain lines of a scenario.
         "world", "report", "scenario director", "fault", "machine", "figures",
         "check", "requests", "restored", "scripted_cluster", "quiet_cluster", "member", "grpc", "facts",
@@ -125,7 +125,7 @@ const OWNERS: &[(&str, &str)] = &[
 /// The deterministic modules: their behaviour depends only on their inputs.
 const CLOSED: &[&str] = &["src/core/", "sim/src/"];
 /// Parts of the simulator that need not be deterministic: they start simulations and report on them.
-const NOT_CLOSED: &[&str] = &["sim/src/bin/", "sim/src/program/", "sim/src/runner.rs"];
+const NOT_CLOSED: &[&str] = &["sim/src/bin/", "sim/src/program/", "sim/src/runner.rs", "sim/src/sandbox.rs"];
 /// The files of the simulator that run the server's tasks, or speak gRPC with them. They may use [`ASYNCHRONOUS`]
 /// crates, and `Duration`.
 const BESIDE_THE_SERVER: &[&str] =
@@ -399,7 +399,11 @@ fn world_is_acyclic(tree: &Tree) -> Vec<String> {
     let mut files = Vec::from_iter(tree.rust().filter(is_inside).map(|file| (file.module(), file)));
     let modules = Vec::from_iter(files.iter().map(|(module, _)| module.clone()));
     let owner = |path: Vec<String>| modules.iter().filter(|module| path.starts_with(module)).max_by_key(|it| it.len());
-    let used = |file: &File| BTreeSet::from_iter(file.paths.iter().filter_map(|(_, path)| owner(file.resolve(path)?)));
+    let used = |file: &File| {
+        // `pub(super)` uses nothing.
+        let paths = file.paths.iter().filter(|(_, path)| path.len() > 1);
+        BTreeSet::from_iter(paths.filter_map(|(_, path)| owner(file.resolve(path)?)))
+    };
     // A file that uses none of those that are left is in no circle.
     while let Some(lowest) = files.iter().position(|(own, file)| {
         let used = used(file);

@@ -23,13 +23,13 @@
 //! export    histories and messages for other tools            export.rs
 //! explain   pictures of runs                                  explain/ timeline.rs
 //! notation  etcd's notation for messages and entries          notation.rs
-//! runner    the thread or madsim runtime of a simulation      runner.rs
+//! runner    the thread or madsim runtime of a simulation      runner.rs sandbox.rs
 //! program   the program lockstep-sim                          program/
 //! ```
 //!
 //! Architecture invariant: the same seed or scenario always gives the same run. So simulated code uses no thread,
-//! no clock, no socket, no file and no source of randomness except the seed. Only `runner` and `program`, which are
-//! outside of the simulation, may use them.
+//! no clock, no socket, no file and no source of randomness except the seed. Only `runner`, `sandbox` and `program`,
+//! which are outside of the simulation, may use them.
 //!
 //! # Determinism
 //!
@@ -94,6 +94,8 @@ pub mod restored;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods)]
 #[doc(hidden)]
 pub mod runner;
+#[doc(hidden)]
+pub mod sandbox;
 pub mod scenario;
 #[doc(hidden)]
 pub mod scripted_cluster;

@@ -6,7 +6,6 @@
 use lockstep_core::member::apply::Response;
 use lockstep_core::member::error::{Code, EtcdError};
 use lockstep_core::member::ops::op;
-use lockstep_core::mvcc::read::Read;
 use lockstep_proto::etcdserverpb::RangeResponse;
 use lockstep_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest,

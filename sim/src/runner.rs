@@ -1,15 +1,4 @@
-//! Runs simulations, each on a thread of its own. In a build with madsim, the simulation runs inside a madsim
-//! runtime.
-//!
-//! The simulation is a plain loop over its own event queue, and needs no runtime. The madsim runtime is used
-//! because some dependency may read the system's clock, ask for random bytes, use a `HashMap` with a random hasher,
-//! or start a thread. Inside the runtime, the clock and all random bytes are derived from the seed, and new threads
-//! are refused. Outside of it, dependencies get the machine's real clock, random bytes and
-//! threads. So hidden nondeterminism shows as a difference between a run inside and a run outside of madsim, or
-//! between runs in two processes. `lockstep-sim check` looks for such differences.
-//!
-//! madsim overrides functions of the C library for threads inside its runtime. So the program `lockstep-sim` itself
-//! uses clocks and threads only outside of that runtime.
+//! Runs simulations, each on a thread of its own, and in the [sandbox](crate::sandbox).
 
 use std::cell::{Cell, RefCell};
 use std::panic;
@@ -17,7 +6,8 @@ use std::sync::Once;
 use std::thread;
 
 use crate::report::{Report, Run, Verdict};
-use crate::world::{self, Options, Plugins, Script};
+use crate::sandbox;
+use crate::world::{self, Options, Plugins, Script, Simulation};
 
 /// The usual stack size of a main thread. Other threads have a smaller stack by default, which simulations in debug
 /// builds overflow.
@@ -40,49 +30,21 @@ pub fn run(script: Script, options: Options) -> Report {
 }
 
 /// Like [`run`], with the figures.
-#[cfg(madsim)]
 pub(crate) fn measure(script: Script, options: Options) -> Run {
-    use std::time::Duration;
-
-    use madsim::runtime::Runtime;
-    use madsim::time::{TimeHandle, sleep_until};
-
-    use crate::world::Simulation;
-
-    /// madsim rounds shorter sleeps up to this duration. For a shorter wait, madsim's clock is advanced instead.
-    const LEAST_SLEEP: Duration = Duration::from_millis(1);
-
     let seed = match &script {
         Script::Seed { seed, .. } => *seed,
         Script::Scenario(_) => 0,
     };
-    let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     silently(|| {
-        runtime.block_on(async {
-            let clock = TimeHandle::current();
-            let begin = clock.now_instant();
+        sandbox::inside(seed, |set_clock| {
             let mut world = Simulation::new(script, options, Plugins::default());
             while let Some(time_us) = world.next_time_us() {
-                let due = begin + Duration::from_micros(time_us);
-                let wait = due.saturating_duration_since(clock.now_instant());
-                if wait < LEAST_SLEEP {
-                    clock.advance(wait);
-                } else {
-                    sleep_until(due).await;
-                }
-                while world.next_time_us() == Some(time_us) {
-                    world.step();
-                }
+                set_clock(time_us);
+                world.step();
             }
             world.into_run()
         })
     })
-}
-
-/// Like [`run`], with the figures.
-#[cfg(not(madsim))]
-pub(crate) fn measure(script: Script, options: Options) -> Run {
-    measure_bare(script, options)
 }
 
 pub(crate) fn measure_bare(script: Script, options: Options) -> Run {

@@ -315,10 +315,12 @@ impl Server {
         let path = http::Uri::from_static(path);
         let head = Head { method: Method::POST, path, authority: None, headers, length: None, bytes: 0 };
         let answering = self.app.call(&Arc::new(head))?.answer(account, message);
-        Some(Box::pin(answering.map(|answer| match answer {
-            Answer::Message(message) => Ok(message),
-            Answer::Response(response) => Err(response.map(Body::new)),
-        })))
+        Some(Box::pin(async {
+            match answering.await {
+                Answer::Message(message) => Ok(message),
+                Answer::Response(response) => Err(response.map(Body::new)),
+            }
+        }))
     }
 
     /// `request` gets the member's wall clock.

@@ -1,5 +1,5 @@
 //! Simulated clusters under plain `cargo test`: some seeds, their records, and the included scenarios. They run
-//! without madsim, the deterministic runtime that `sim/src/runner.rs` describes.
+//! without madsim, the deterministic runtime that `sim/src/sandbox.rs` describes.
 //!
 //! `make chaos` runs many seeds, and `lockstep-sim` analyses a single one. These tests check that the simulation is
 //! deterministic: a seed always gives the same run, and the record of a run gives the same run again without random

@@ -77,8 +77,9 @@ pub(crate) fn check(scenario: &Scenario) -> Result<Calls, String> {
         return refuse(exception, "real members make their own choices");
     }
     let plain = Knobs::plain(scenario.knobs.members, scenario.until_ms());
-    for ((name, value), (_, usual)) in scenario.knobs.numbers().into_iter().zip(plain.numbers()) {
-        if value != usual && !KNOBS.split(' ').any(|known| known == name) {
+    let usual = plain.numbers().into_iter().zip(plain.with_server_defaults().numbers());
+    for ((name, value), ((_, plain), (_, of_server))) in scenario.knobs.numbers().into_iter().zip(usual) {
+        if value != plain && value != of_server && !KNOBS.split(' ').any(|known| known == name) {
             return refuse(&format!("knob {name} {value}"), &instead_of_knob(name, value));
         }
     }

@@ -15,7 +15,6 @@ use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use lockstep_server::environment::{Environment, GateFact, Observation, Parcel};
 use lockstep_server::simulated::Startup;
 use prost::Message;
-use rand_core::RngCore;
 use tokio::sync::oneshot;
 use tonic::Status;
 

@@ -13,7 +13,6 @@ use bytes::Bytes;
 use lockstep_core::member::raft::{Reason, Yielded};
 use lockstep_core::mvcc::read::{Read, Revision};
 use lockstep_core::mvcc::{Row, View};
-use prost::Message as _;
 
 impl Simulation {
     pub(super) fn happened(&mut self, id: u64, events: Vec<Event>) -> Result<(), Failure> {

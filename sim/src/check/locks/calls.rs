@@ -27,6 +27,8 @@ use crate::ops::LockOp;
 
 /// The time for which a call may go on watching, after its healthy member has shown that no key is older.
 const WAKE_US: u64 = 2_000_000;
+/// A canceled call has ended when the cluster has been healthy for so long.
+const CLEAN_UP_US: u64 = 9_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Calls {
@@ -36,6 +38,9 @@ pub(super) struct Calls {
     /// By the create revisions of keys: whether a call has won with the key, or has deleted it.
     fates: BTreeMap<i64, Fate>,
     health: Health,
+    /// When the rest phase began, and the calls that were leaving then.
+    healed_us: u64,
+    canceled_before: BTreeSet<u64>,
     /// The revision that each member serves.
     served: PerMember<i64>,
     /// That of the last step.
@@ -123,6 +128,19 @@ impl Calls {
                 self.open.extend((!is_done).then_some((*number, call)));
             }
             Seen::Queued { member, .. } => return self.waits(now_us, *member, rooms),
+            Seen::Healed => {
+                self.healed_us = now_us;
+                self.canceled_before = self.open.iter().filter(|it| it.1.is_canceled).map(|it| *it.0).collect();
+            }
+            Seen::Over if now_us >= self.healed_us + CLEAN_UP_US => {
+                if let Some((number, call)) = self.open.iter().find(|it| self.canceled_before.contains(it.0)) {
+                    return object_naming(
+                        "canceled call stays in the queue",
+                        format!("{call:?} never ends"),
+                        &[*number],
+                    );
+                }
+            }
             _ => {}
         }
         Ok(())
