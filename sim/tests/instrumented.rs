@@ -62,6 +62,8 @@ fn a_seed_gives_one_trace_in_both_builds() {
 #[test]
 fn fixed_seeds_pass() {
     succeeds(fixed_or("swarm --seeds 1..140", "swarm --seeds 1..600"));
+    // A write that has waited for its check comes to an empty gate.
+    succeeds("run --seed 319");
 }
 
 /// `make mutants` looks for all of them.

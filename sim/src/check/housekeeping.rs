@@ -76,9 +76,9 @@ impl Member {
         }
         self.looks.push((now_us, usage.revision));
         let period_ms = knobs.auto_compaction_ms;
-        // A clock that jumps can make the first period short.
-        let (_, most) =
-            *self.looks.iter().rfind(|(at_us, _)| at_us + period_ms * 1_000 <= now_us).unwrap_or(&self.looks[0]);
+        // A clock that jumps can make the first period short. The job begins between the boot and its first look.
+        let is_old = |look: &&(u64, i64)| look.0 + period_ms * 1_000 <= now_us;
+        let (_, most) = *self.looks[1..].iter().rfind(is_old).unwrap_or(&self.looks[1]);
         let (_, least) = self.looks[self.looks.len().saturating_sub(3 * LOOKS)];
         (*self.compacted_ms.get_or_insert(clock_ms) + period_ms <= clock_ms, least.min(most), most)
     }

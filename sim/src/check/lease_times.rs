@@ -40,6 +40,9 @@ struct Keeper {
     /// Whether a round has confirmed this leadership, and whether the keeper has been idle since.
     is_proved: bool,
     has_rested: bool,
+    /// The use of checkpoints has changed while the keeper was setting the first expiries of this leadership, lease by
+    /// lease. Either expiry is right then, so only the checker `leases` judges this leadership.
+    has_unknown_expiries: bool,
     /// The first step since the keeper was idle.
     busy_since_ms: Option<u64>,
     now_ms: u64,
@@ -91,7 +94,12 @@ impl Keeper {
             KeeperFact::Started(with) => (self.election_ms, self.checkpoint_ms) = (with.extend_ms, with.checkpoint_ms),
             KeeperFact::Changed(changes) => changes.iter().for_each(|change| self.changed(*change)),
             KeeperFact::Observed { status, uses_checkpoints } => {
-                self.lacks_checkpoints = !uses_checkpoints;
+                let has_changed =
+                    std::mem::replace(&mut self.lacks_checkpoints, !uses_checkpoints) == *uses_checkpoints;
+                self.has_unknown_expiries |= has_changed && self.is_proved && !self.has_rested;
+                if has_changed && *uses_checkpoints {
+                    self.leases.values_mut().for_each(|lease| lease.touched_ms = lease.touched_ms.max(self.now_ms));
+                }
                 self.observed(status);
             }
             KeeperFact::Proved(term) => self.proved(*term),
@@ -132,7 +140,7 @@ impl Keeper {
             return;
         }
         self.leads = term.map(|term| (term, self.now_ms));
-        (self.is_proved, self.has_rested, self.asked_ms) = (false, false, None);
+        (self.is_proved, self.has_rested, self.has_unknown_expiries, self.asked_ms) = (false, false, false, None);
         for lease in self.leases.values_mut() {
             *lease = Lease { ttl_s: lease.ttl_s, checkpoint_s: lease.checkpoint_s, ..Lease::default() };
         }
@@ -245,6 +253,9 @@ impl Keeper {
     }
 
     fn object(&self, place: &'static str, id: i64, what: &str) -> Result<(), Objection> {
+        if self.has_unknown_expiries {
+            return Ok(());
+        }
         object(
             place,
             format!("at {} ms of lease time, lease {id} is {:?}, but {what}", self.now_ms, self.leases.get(&id)),

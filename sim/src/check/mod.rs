@@ -63,15 +63,17 @@
 //!
 //! * Nothing checks that reads are queued fairly, or that a gate grows or shrinks. Watches have no limit.
 //!   `tests/core/alone/` covers these.
-//! * No txn reaches `--max-txn-range-keys`. Nothing checks the turns of `--auto-defrag`, or the size of the archive's
-//!   lag at a follower. The metric of an unreadable archive is checked only without retention.
+//! * No txn reaches `--max-txn-range-keys` or `--max-txn-compared-bytes`. Nothing checks the turns of `--auto-defrag`,
+//!   or the size of the archive's lag at a follower.
+//! * The metric of an unreadable archive is checked only without retention.
 //! * Only `call` uses tokens; for other operations, a member knows the user of each client. No client has a wrong
-//!   password, and there are no JWTs. No client raises the alarm `CORRUPT`.
+//!   password, tokens do not expire, and there are no JWTs. No client raises the alarm `CORRUPT`.
 //! * The HTTP part of the v2 API is not simulated; clients send the requests that it makes.
 //! * Two members hash the whole store at every 64th index, and ever more rarely beyond 8,192; rows are compared at
 //!   every revision. Between these indexes, other differences are detected only in the rest phase.
-//! * No client calls `Election.Observe`, `RangeStream` or `LeaseLeases`. Keep-alives and revocations are those of
-//!   `root`. The check for corruption at a start does not run.
+//! * No client calls `Observe`, `Leader`, `Proclaim`, `Resign`, `Unlock`, `RangeStream` or `LeaseLeases`. No tenant has
+//!   `--max-watches`. Keep-alives and revocations are those of `root`.
+//! * The check for corruption at a start does not run.
 
 use std::fmt;
 use std::sync::Arc;

@@ -33,10 +33,9 @@ use crate::facts::Fact;
 use crate::knobs::Knobs;
 use crate::random::{Purpose, Random};
 
-/// `--max-txn-ops`, `--max-txn-compared-keys` and `--max-txn-compared-bytes`.
+/// `--max-txn-ops` and `--max-txn-compared-keys`.
 pub(crate) const TXN_OPS: Tunable = Tunable::new(128, 6);
 pub(crate) const COMPARED_KEYS: Tunable = Tunable::new(100_000, 3);
-pub(crate) const COMPARED_BYTES: Tunable = Tunable::new(64 << 20, 3_200);
 
 /// The flags of a server that its stages do not need.
 #[derive(Clone, Debug)]
@@ -100,7 +99,7 @@ impl Flags {
         first_request_id: u64,
         is_replica: bool,
     ) -> simulated::Settings {
-        let compared = Size { keys: COMPARED_KEYS.get_u64(), bytes: COMPARED_BYTES.get_u64() };
+        let compared = Size { keys: COMPARED_KEYS.get_u64(), ..work::Limits::DEFAULT.compared };
         simulated::Settings {
             cluster_id,
             first_request_id,

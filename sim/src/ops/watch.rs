@@ -205,9 +205,9 @@ impl Heard {
         match response {
             WatchResponse { created: true, canceled: true, cancel_reason, .. } => Heard::Refused(cancel_reason.clone()),
             WatchResponse { created: true, .. } => Heard::Created,
+            WatchResponse { cancel_reason, .. } if !cancel_reason.is_empty() => Heard::Lost(cancel_reason.clone()),
             WatchResponse { compact_revision: at @ 1.., .. } => Heard::Compacted(*at),
-            WatchResponse { canceled: true, cancel_reason, .. } if cancel_reason.is_empty() => Heard::Canceled,
-            WatchResponse { canceled: true, cancel_reason, .. } => Heard::Lost(cancel_reason.clone()),
+            WatchResponse { canceled: true, .. } => Heard::Canceled,
             WatchResponse { events, .. } if events.is_empty() => Heard::Progress,
             _ => Heard::Events,
         }

@@ -50,11 +50,12 @@ impl Node {
         share: Share,
         holds: Holds,
     ) -> Result<Response, EtcdError> {
-        let (now, id) = (self.clock.at(encoded.began), encoded.id);
-        let passed = self.turn(now, id, share.flow, share.cost + encoded.data.len() as u64).await?;
+        let (began, id) = (self.clock.at(encoded.began), encoded.id);
+        let passed = self.turn(id, share.flow, share.cost + encoded.data.len() as u64).await?;
         let mut write = UnderWay { node: self, encoded, held: Some(Turn { id, passed, holds }) };
         self.lifecycle.check_running()?;
-        let answer = self.propose_until(write.encoded, Instant(now.0 + self.request_timeout.as_millis() as u64)).await;
+        let answer =
+            self.propose_until(write.encoded, Instant(began.0 + self.request_timeout.as_millis() as u64)).await;
         if let Some(held) = write.held.take() {
             self.release(held, answer.as_ref().err().copied());
         }

@@ -21,7 +21,7 @@ use super::log::State;
 use super::shape::{self, Part};
 use super::tenants::{growth, size};
 use crate::check::users::Access;
-use crate::member::server::{COMPARED_BYTES, COMPARED_KEYS};
+use crate::member::server::COMPARED_KEYS;
 use crate::member::{Paced, Weighed};
 
 /// A burst of one second, and a wait of 250 ms.
@@ -111,22 +111,16 @@ pub(super) fn is_charged(charge: &Weighed, view: &View, keys: &Keys, state: &Sta
 
 /// Whether a write compares or keeps more rows than it may.
 pub(super) fn compares_too_much(request: &InternalRaftRequest, keys: &Keys, revision: i64) -> bool {
-    let mut bytes_by_key = BTreeMap::new();
+    let mut compared = BTreeSet::new();
     for part in shape::parts(request) {
-        let (key, end, needs_value) = match part {
-            Part::Compare(it) if matches!(it.target(), Value | Lease) => {
-                (&it.key, &*it.range_end, it.target() == Value)
-            }
-            Part::Put(put) if put.ignore_value || put.ignore_lease => (&put.key, &b""[..], put.ignore_value),
+        let (key, end) = match part {
+            Part::Compare(it) if matches!(it.target(), Value | Lease) => (&it.key, &*it.range_end),
+            Part::Put(put) if put.ignore_value || put.ignore_lease => (&put.key, &b""[..]),
             _ => continue,
         };
-        for row in keys.live(key, end, revision) {
-            let bytes = bytes_by_key.entry(row.key.clone()).or_insert(0);
-            *bytes = if needs_value { row.key.len() + row.value.len() } else { *bytes };
-        }
+        compared.extend(keys.live(key, end, revision).into_iter().map(|row| row.key));
     }
-    !request.txn.as_ref().is_some_and(is_readonly)
-        && (bytes_by_key.len() > COMPARED_KEYS.get() || bytes_by_key.values().sum::<usize>() > COMPARED_BYTES.get())
+    !request.txn.as_ref().is_some_and(is_readonly) && compared.len() > COMPARED_KEYS.get()
 }
 
 pub(super) fn tenant_of<'a>(state: &'a State, Paced { user, by, touches, .. }: &Paced) -> Option<&'a (u64, Tenant)> {
