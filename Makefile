@@ -210,7 +210,8 @@ sim-test: sim-for-tests ## the simulator's part of `make test-all`: fixed seeds,
 	$(run_tests)
 
 lab: sim-build ## put lockstep-sim, its part for real members, and lockstepd into target/lab
-	$(CARGO) build --release -p lockstepd -p lockstep-lab --bin lockstepd --bin lockstep-lab
+	$(CARGO) build --release --bin lockstepd
+	$(CARGO) build --release -p lockstep-lab
 	mkdir -p $(LAB)
 	install $(SIM) $(BUILT)/release/lockstepd $(BUILT)/release/lockstep-lab $(LAB)
 	ln -sf ../../lab/lockstep-lab "$(SIM_TARGET)/release"

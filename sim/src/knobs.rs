@@ -197,7 +197,7 @@ knobs! {
     corrupt_check_ms = 0,
     /// `--data-check-interval`, unless `corrupt_check_ms` is set. A member also compares after each start and election.
     data_check_ms = 0,
-    /// `--initial-election-tick-advance`
+    /// `--initial-election-tick-advance`. It is on in a server and in episodes, but `defaults server` leaves it off.
     tick_advance = 0,
 
     /// `--archive-interval`; 0: there is no archive.
@@ -395,6 +395,7 @@ impl Knobs {
     }
 
     /// Switches on what a server has on by default. Sizes and intervals stay, which are scaled down for short runs.
+    /// So does `tick_advance`: the times in scenarios count on a first election at 0.9 s.
     pub fn with_server_defaults(self) -> Knobs {
         Knobs {
             early_election: 1,
@@ -404,7 +405,6 @@ impl Knobs {
             publish: 1,
             strict_reconfig: 1,
             data_check_ms: 3_600_000,
-            tick_advance: 1,
             ..self
         }
     }

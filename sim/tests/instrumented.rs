@@ -171,6 +171,16 @@ fn scenarios_fail_with_the_bugs_that_they_are_about() {
     sim.prints("replay file", |line| line.contains("expected ") && line.ends_with(": it does"));
 }
 
+#[test]
+fn the_tutorial_finds_its_stale_read() {
+    let Some(sim) = Sim::find() else { return };
+    let page = fs::read_to_string("../docs/internals/simulator.md").unwrap();
+    let scenario = page.split("```").filter_map(|it| it.strip_prefix("text\n")).find(|it| it.contains("\nuntil "));
+    fs::write(sim.dir.path().join("file"), scenario.unwrap()).unwrap();
+    sim.prints("replay file", |line| line == "verdict     ok");
+    sim.prints("replay file --mutation lease-reads", |line| line.ends_with("fail: stale-reads: stale read"));
+}
+
 /// The first scenario once shrank to two members and a wipe, which needed no bug to break a rule.
 #[test]
 fn a_shrunk_scenario_needs_its_bug() {

@@ -61,15 +61,15 @@ fn a_wiped_member_that_is_taken_for_new_is_no_failure() {
     let taken = [("an empty member is taken for new", false)];
     for (wipe, expected) in [
         ("0s wipe 1 for 10ms", &[][..]),
-        ("50ms wipe 2 for 10ms", &[]),
+        ("500ms wipe 2 for 10ms", &[]),
         ("knob auto_rejoin 1; 0s wipe 1 for 10ms", &[]),
         // It has voted by now.
-        ("110ms wipe 1 for 10ms", &taken),
-        ("110ms wipe 2 for 10ms", &taken),
+        ("910ms wipe 1 for 10ms", &taken),
+        ("910ms wipe 2 for 10ms", &taken),
         // It has acknowledged an entry, and stops when the leader says so.
-        ("112ms wipe 2 for 10ms", &taken),
+        ("912ms wipe 2 for 10ms", &taken),
         // It has proposed its attributes, and does so again.
-        ("114ms wipe 1 for 10ms", &taken),
+        ("914ms wipe 1 for 10ms", &taken),
     ] {
         assert_eq!(limits(&format!("{wipe}; 0s isolate 3 for 3s")), expected, "{wipe}");
     }

@@ -424,7 +424,6 @@ fn defaults_server_gives_the_defaults_of_the_flags() {
             "strict_reconfig" => "strict-reconfig-check",
             "heartbeat_ms" => "heartbeat-interval",
             "election_ms" => "election-timeout",
-            "tick_advance" => "initial-election-tick-advance",
             "data_check_ms" => "data-check-interval",
             "corrupt_check_ms" => "corrupt-check-time",
             "log_catch_up_entries" => "snapshot-catchup-entries",
@@ -442,7 +441,7 @@ fn defaults_server_gives_the_defaults_of_the_flags() {
             compared += 1;
         }
     }
-    assert!(compared >= 14, "{compared} flags");
+    assert!(compared >= 13, "{compared} flags");
 }
 
 // The shrinker.

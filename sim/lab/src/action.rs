@@ -29,7 +29,7 @@ const OPERATOR: u64 = 0;
 /// The knobs that have the same meaning for real members.
 const KNOBS: &str = "spares clients safety_ms core_ms rest_ms heartbeat_ms election_ms pre_vote delay_us late_permille \
                      late_most_us request_timeout_ms strict_reconfig publish replay_seed draw_seed early_election \
-                     propose_again relay plain_member auto_repair auto_rejoin";
+                     propose_again relay plain_member auto_repair auto_rejoin tick_advance";
 
 enum Action {
     Network(Vec<Impairment>),

@@ -334,6 +334,7 @@ impl Subject {
             fault_every_ms: 1_000,
             faults: names(kinds),
             work: names(self.work),
+            tick_advance: 1,
             ..Knobs::plain(members, 0).with_server_defaults()
         };
         for (name, values) in COMMON_KNOBS.iter().chain(self.knobs) {

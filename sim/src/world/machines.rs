@@ -51,7 +51,6 @@ impl Simulation {
             What::Tick => {
                 machine.member.input(Input::Tick);
                 machine.member.set_clock(machine.clock.now(now_us));
-
                 let period_us = machine.clock.tick_us(self.site.knobs.heartbeat_ms * 1_000);
                 let effects = machine.member.tick_relay();
                 self.site.after(period_us, id, boot, What::Tick);
@@ -59,7 +58,6 @@ impl Simulation {
                 relays::audit(&mut self.site, id, !effects.is_empty())?;
                 effects.into_iter().for_each(|effect| drop(self.carry_out(id, effect)));
                 self.dial_peers(id);
-
                 self.observe(id, Deed::Ticks);
                 self.remove_surplus(id);
                 Vec::new()

@@ -170,7 +170,6 @@ pub(crate) struct Simulation {
     v2_watches: V2Watches,
     keep_alives: KeepAlives,
     lock_calls: LockCalls,
-
     archives: Archives,
     repairs: Repairs,
     times: Times,
@@ -294,7 +293,6 @@ impl Simulation {
             v2_watches: V2Watches::default(),
             keep_alives: KeepAlives::default(),
             lock_calls: LockCalls::default(),
-
             archives: Archives::default(),
             repairs: Repairs::default(),
             times: Times::default(),

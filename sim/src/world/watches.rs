@@ -18,7 +18,6 @@ use lockstep_proto::mvccpb::Event;
 
 use super::clients::Clients;
 use super::events::What;
-
 use super::site::{Failure, Site};
 use crate::check::{Seen, WatchEvent};
 use crate::choices::Point;

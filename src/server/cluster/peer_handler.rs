@@ -456,6 +456,7 @@ fn log_changes(node: &Node, known: &Membership, now: &Membership) {
     }
 }
 
+/// What this member tells a peer that takes it for the leader.
 pub(crate) async fn answer_about_lease(node: &Node, question: LeaseQuestion) -> LeaseAnswer {
     let answer = match question {
         LeaseQuestion::Renew { id } => node.renew_leases(&[id]).await.map(|ttls| match ttls[0] {

@@ -122,7 +122,7 @@ impl Node {
         Ok(Holds { tenants: Some(reserved), rewriting: None })
     }
 
-    /// Waits until a write may be proposed.  [`Node::end_turn`] must follow.
+    /// Waits until a write may be proposed. [`Node::end_turn`] must follow.
     pub(super) async fn turn(&self, id: u64, flow: Flow, cost: u64) -> Result<Passed, EtcdError> {
         observe_gate(GateFact::Arrives { id, flow, cost });
         // Not the time of its arrival: after a long check of the write, the gate would seem to have stalled.

@@ -93,7 +93,6 @@ pub struct Answered<'a> {
 pub(super) struct Model {
     log: Log,
     has_quota: bool,
-
     of: PerMember<Process>,
     /// The highest index that any member has published.
     published: u64,

@@ -160,7 +160,6 @@ impl Clients {
         let Some(mut pending) = self.pending.remove(&client) else { return Ok(()) };
         let Pending { number, member, ref operation, work, retries, span, .. } = pending;
         self.calls.remove(&client);
-
         site.trace.line(site.now_us, format_args!("client {client} is told #{number}: {outcome}"));
         let is_acknowledged = match &outcome {
             Outcome::Done { .. } | Outcome::Read { .. } => true,

@@ -118,7 +118,13 @@ impl Simulation {
     fn change_volume<T>(&mut self, at: u64, change: impl FnOnce(&mut Volume) -> T) -> T {
         self.kill(at, KILLED);
         let mut scene = self.scene();
-        let result = change(&mut scene.host(at).volume);
+        let host = scene.host(at);
+        let past = host.volume.truth.past.clone();
+        let result = change(&mut host.volume);
+        // What another history has answered does not show that this one serves.
+        if host.volume.truth.past != past {
+            host.client.served = Default::default();
+        }
         scene.mount(at);
         result
     }

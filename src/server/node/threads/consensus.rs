@@ -50,7 +50,6 @@ impl steps::Machine for Machine {
             self.stage.set_ailment(node.ailment().is_some());
             inputs.push(ToConsensus::Input(Input::Tick));
         }
-
         let shows_progress = |message| matches!(message, &ToConsensus::Input(Input::Tick | Input::ConfChange(_)));
         let shows_progress = inputs.iter().any(shows_progress);
         if inputs.iter().any(|message| matches!(message, ToConsensus::Input(Input::Tick | Input::Unreachable(_)))) {
