@@ -129,7 +129,7 @@ const NOT_CLOSED: &[&str] = &["sim/src/bin/", "sim/src/program/", "sim/src/runne
 /// The files of the simulator that run the server's tasks, or speak gRPC with them. They may use [`ASYNCHRONOUS`]
 /// crates, and `Duration`.
 const BESIDE_THE_SERVER: &[&str] =
-    &["sim/src/member/", "sim/src/grpc.rs", "sim/src/world/questions.rs", "sim/src/world/clients/calls.rs"];
+    &["sim/src/member/", "sim/src/grpc.rs", "sim/src/world/events.rs", "sim/src/world/clients/calls.rs"];
 /// The parts of the server that run in the simulator. Without `biased`, a `select!` polls in a random order.
 const SIMULATED: &[&str] = &["src/server/api/", "src/server/auth/", "src/server/jobs/", "src/server/node/"];
 /// Paths that give access to the environment. The deterministic modules must not use them.

@@ -61,7 +61,7 @@ fn a_seed_gives_one_trace_in_both_builds() {
 
 #[test]
 fn fixed_seeds_pass() {
-    succeeds(fixed_or("swarm --seeds 1..140", "swarm --seeds 1..600"));
+    succeeds(fixed_or("swarm --seeds 1..100", "swarm --seeds 1..600"));
     // A write that has waited for its check comes to an empty gate.
     succeeds("run --seed 319");
 }

@@ -21,7 +21,11 @@
 //! to all checkers, as a [`Seen`].
 //!
 //! All runs have the same machines: `start`, `peers`, `guard`, `repair` and `process` are their life. In a run with the
-//! fault `operator`, the `fleet` takes the place of clients, phases and checkers, and IDs come from flags (`state::naming`).
+//! fault `operator`, the `fleet` takes the place of clients, phases and checkers, and IDs come from flags.
+//!
+//! The files form no circle. From the bottom: `events` and `state`; the `site` and the questions to it; the clients and
+//! the fleet's checker; `process`; what a running member does, up to its `outputs`; `start`; repairs; and what
+//! dispatches events, faults and acts.
 
 mod archive;
 mod audit;

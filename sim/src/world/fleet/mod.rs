@@ -1,7 +1,7 @@
 //! The fleet: the [operator](crate::fault::operator), clients and checker of a run in which the operator is the fault.
 //!
-//! Its machines are those of all runs, but their [IDs derive from flags](super::state::naming), and several clusters may run
-//! at the same URLs. The other checkers know only one history, so they see nothing here.
+//! Its machines are those of all runs, but their [IDs derive from flags](super::state::naming), and several clusters
+//! may run at the same URLs. The other checkers know only one history, so they see nothing here.
 //!
 //! ```text
 //! plots    what a seed draws
@@ -19,7 +19,7 @@
 //! outcome  the checker: who must serve in the end
 //! ```
 //!
-//! Archives, periodic jobs and a clone that runs are not simulated. Of the previous release, only its announcement is.
+//! Archives and a clone that runs are not simulated. Of the previous release, only its announcement is.
 
 mod acts;
 mod answers;
