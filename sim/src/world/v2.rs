@@ -63,7 +63,7 @@ impl V2Watches {
         let of_cluster = answer.as_ref().err().filter(|error| error.code == Code::RaftInternal);
         let outcome = match of_cluster.map(|error| String::from_utf8_lossy(&error.cause).into_owned()) {
             Some(why) => match EtcdError::from_message(&why) {
-                Some(error) => operation.outcome(&Err(error)),
+                Some(error) => operation.outcome(&Err(clients.exact_error(client, error))),
                 None => Outcome::Refused { error: why },
             },
             None => operation.outcome(&Ok(Response::V2(Box::new(answer)))),

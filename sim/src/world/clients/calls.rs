@@ -142,7 +142,7 @@ impl Clients {
         if site.knobs.quota_bytes > 0 && !asks_alarm && grpc::decode::<InternalRaftRequest>(entry).alarm.is_some() {
             return Ok(());
         }
-        self.calls.entry(client).and_modify(|call| call.proposal = Some(id));
+        self.calls.entry(client).or_default().proposal = Some(id);
         match self.pending[&client].operation {
             Operation::V2(_) => site.show(&Seen::Proposed { number, request: id }),
             _ => Ok(()),
@@ -151,6 +151,12 @@ impl Clients {
 
     pub(in crate::world) fn call_exceeds_quota(&mut self, id: u64) {
         self.calls.values_mut().for_each(|call| call.exceeds_quota |= call.proposal == Some(id));
+    }
+
+    /// The error as the checkers must know it.
+    pub(in crate::world) fn exact_error(&self, client: u64, error: EtcdError) -> EtcdError {
+        let is_applied = error == EtcdError::NoSpace && self.calls.get(&client).is_some_and(|call| call.exceeds_quota);
+        if is_applied { EtcdError::NoSpaceLeft } else { error }
     }
 
     pub(in crate::world) fn call_answered(
