@@ -53,7 +53,7 @@ struct Member {
     uncommitted: VecDeque<(u64, u64)>,
     /// For each open put: the least and the largest size of the store since it was sent.
     puts: BTreeMap<u64, (u64, u64)>,
-    /// The time and the revision at the start, and at each run of the compactor.
+    /// The member's clock and the revision at the start, and at each run of the compactor.
     looks: Vec<(u64, i64)>,
     /// By the member's clock: the compactor's first run, or its last success.
     compacted_ms: Option<u64>,
@@ -69,15 +69,15 @@ struct Member {
 
 impl Member {
     /// Whether a compaction is due, and the least and the highest revision for one.
-    fn compacts(&mut self, now_us: u64, clock_ms: u64, usage: Usage, knobs: &Knobs) -> (bool, i64, i64) {
+    fn compacts(&mut self, clock_ms: u64, usage: Usage, knobs: &Knobs) -> (bool, i64, i64) {
         if knobs.auto_compaction_revisions > 0 {
             let revision = usage.revision - knobs.auto_compaction_revisions as i64;
             return (revision > usage.compact_revision.max(0), revision, revision);
         }
-        self.looks.push((now_us, usage.revision));
+        self.looks.push((clock_ms, usage.revision));
         let period_ms = knobs.auto_compaction_ms;
         // A clock that jumps can make the first period short. The job begins between the boot and its first look.
-        let is_old = |look: &&(u64, i64)| look.0 + period_ms * 1_000 <= now_us;
+        let is_old = |look: &&(u64, i64)| look.0 + period_ms <= clock_ms;
         let (_, most) = *self.looks[1..].iter().rfind(is_old).unwrap_or(&self.looks[1]);
         let (_, least) = self.looks[self.looks.len().saturating_sub(3 * LOOKS)];
         (*self.compacted_ms.get_or_insert(clock_ms) + period_ms <= clock_ms, least.min(most), most)
@@ -166,7 +166,7 @@ impl Housekeeping {
         object("store is not committed", format!("member {id} has applied entry {index} at {} ms", at_us / 1_000))
     }
 
-    fn within(&mut self, now_us: u64, id: u64, fact: &Fact) -> Result<(), Objection> {
+    fn within(&mut self, id: u64, fact: &Fact) -> Result<(), Objection> {
         let member = self.members.of(id);
         match *fact {
             Fact::Quota(bytes) => member.quota_bytes = bytes,
@@ -180,7 +180,7 @@ impl Housekeeping {
                 member.compacted_ms = Some(now.0)
             }
             Fact::CompactorRuns { now, usage, leads, chosen } => {
-                let (is_due, least, most) = member.compacts(now_us, now.0, usage, &self.knobs);
+                let (is_due, least, most) = member.compacts(now.0, usage, &self.knobs);
                 sometimes!(leads && is_due, "judged: automatic compaction");
                 let place = match chosen {
                     Some(revision) if !leads || revision > most => "compaction without a cause",
@@ -212,7 +212,7 @@ impl Checker for Housekeeping {
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
             Seen::Booted { member, view, .. } => {
-                let (size_bytes, looks) = (view.size_bytes(), vec![(now_us, view.rev())]);
+                let (size_bytes, looks) = (view.size_bytes(), vec![(0, view.rev())]);
                 *self.members.of(*member) =
                     Member { size_bytes, looks, stored: view.applied_index(), ..Member::default() };
             }
@@ -258,7 +258,7 @@ impl Checker for Housekeeping {
                     return object("alarm without a cause", story);
                 }
             }
-            Seen::Within { member, fact } => return self.within(now_us, *member, fact).map_err(|it| it.at(*member)),
+            Seen::Within { member, fact } => return self.within(*member, fact).map_err(|it| it.at(*member)),
             _ => {}
         }
         Ok(())
