@@ -14,6 +14,7 @@ use lockstep_core::member::driver::admission::Demand;
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::member::fair::{Flow, SMALL_BYTES, cost, work};
 use lockstep_core::member::tenants::{Access, Pace, Tenant};
+use lockstep_core::mutation;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest};
 use lockstep_proto::method::Method;
 use lockstep_proto::schema;
@@ -164,7 +165,8 @@ impl<'a> Asked<'a> {
 
     fn try_clear(&self, node: &Node, command: Command<'_>) -> Result<Clearance, EtcdError> {
         node.require_user(&self.caller)?;
-        node.clear(&self.caller, |auth, by| auth.may_touch(by, command))
+        let is_unchecked = mutation!(CallsUnchecked) && matches!(command, Command::Compact(_));
+        node.clear(&self.caller, |auth, by| if is_unchecked { Ok(()) } else { auth.may_touch(by, command) })
     }
 
     /// Answers a write as its entry would be answered: with the newest rights, and with alarms before rights.

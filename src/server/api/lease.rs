@@ -6,6 +6,7 @@ use std::sync::Arc;
 use lockstep_core::member::apply::Response as Applied;
 use lockstep_core::member::apply::command::Command;
 use lockstep_core::member::tenants::Access;
+use lockstep_core::mutation;
 use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest, lease_server};
 use lockstep_proto::method::Method;
 use prost::Message;
@@ -123,7 +124,7 @@ impl lease_server::Lease for Lease {
     ) -> Answer<pb::LeaseTimeToLiveResponse> {
         let caller = self.admit_reader(&request).await?;
         let (account, request) = (request.account(), *request.get_ref());
-        if request.keys {
+        if request.keys && !mutation!(LeaseKeysUnchecked) {
             permit_lease(&self.node, &caller, account, &request, request.id, Access::Read).await?;
         }
         let _turn = unsized_answer(&self.node, account.filter(|_| request.keys)).await?;
