@@ -44,6 +44,12 @@ pub(super) struct Call {
     exceeds_quota: bool,
 }
 
+impl Call {
+    fn exact_error(&self, error: EtcdError) -> EtcdError {
+        if error == EtcdError::NoSpace && self.exceeds_quota { EtcdError::NoSpaceLeft } else { error }
+    }
+}
+
 impl Clients {
     /// A client with the certificate of its own user.
     pub(in crate::world) fn caller(&self, client: u64) -> Caller {
@@ -155,8 +161,7 @@ impl Clients {
 
     /// The error as the checkers must know it.
     pub(in crate::world) fn exact_error(&self, client: u64, error: EtcdError) -> EtcdError {
-        let is_applied = error == EtcdError::NoSpace && self.calls.get(&client).is_some_and(|call| call.exceeds_quota);
-        if is_applied { EtcdError::NoSpaceLeft } else { error }
+        self.calls.get(&client).map_or(error, |call| call.exact_error(error))
     }
 
     pub(in crate::world) fn call_answered(
@@ -179,8 +184,7 @@ impl Clients {
             self.owners.insert(self.tokens[&login.simple_token].clone(), login.name.clone());
         }
         let result = match grpc::result(request, answer) {
-            Ok(Err(EtcdError::NoSpace)) if call.exceeds_quota => Err(EtcdError::NoSpaceLeft),
-            Ok(result) => result,
+            Ok(result) => result.map_err(|error| call.exact_error(error)),
             Err(status) => {
                 return failed(site, member, &status).and_then(|outcome| self.answered(site, client, outcome));
             }
