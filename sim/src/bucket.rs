@@ -27,7 +27,7 @@ pub(crate) const SURVEY_MS: u64 = 2_000;
 pub(crate) const VERIFY_MS: u64 = 4_000;
 
 /// A bucket whose requests never fail.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct MemBucket {
     objects: RefCell<BTreeMap<String, Object>>,
     /// The snapshots that were completed after a newer one. Retention may have removed what they need.
@@ -59,6 +59,13 @@ pub(crate) struct Transcript {
 impl MemBucket {
     pub fn is_overtaken(&self, snapshot: &str) -> bool {
         self.overtaken.borrow().contains(snapshot)
+    }
+
+    /// A copy with some of the objects.
+    pub(crate) fn part(&self, is_wanted: impl Fn(&str) -> bool) -> MemBucket {
+        let part = self.clone();
+        part.objects.borrow_mut().retain(|name, _| is_wanted(name));
+        part
     }
 
     /// Removes or corrupts an object of this kind: the one that has `newer` ones after it, or else the oldest.

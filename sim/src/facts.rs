@@ -45,6 +45,12 @@ pub enum Fact<'a> {
     SlowReader(u64),
     /// This operation exceeds the rate of its tenant, or it exceeds the quota and waits for a compaction.
     Throttled(u64),
+    /// The keep-alive with this number is sent.
+    RenewsAs {
+        number: u64,
+        lease: i64,
+        user: &'a str,
+    },
     /// The keep-alive with this number gets an error.
     RenewalFails {
         number: u64,
@@ -52,6 +58,11 @@ pub enum Fact<'a> {
     },
     /// The member has noticed that the client of this operation has left.
     ClientLeft(u64),
+    /// The operation `number` relies on a contender's key with this create revision.
+    NamesKey {
+        number: u64,
+        create_revision: i64,
+    },
     /// The operation `number` begins a call of `Lock` or `Campaign`.
     CallBegins {
         number: u64,

@@ -7,10 +7,11 @@ use lockstep_proto::etcdserverpb::{self as pb, InternalRaftRequest, ResponseHead
 use prost::Message;
 use tonic::{Code, Status};
 
-/// That of each user who has one.
+/// Unless a call names another one.
 const PASSWORD: &str = "secret";
 
 pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(crate) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub(crate) const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 pub(crate) const LOCK: &str = "/v3lockpb.Lock/Lock";
@@ -45,7 +46,7 @@ pub(crate) fn call(request: &InternalRaftRequest) -> (&'static str, Bytes) {
         auth_role_grant_permission "/etcdserverpb.Auth/RoleGrantPermission",
         auth_role_revoke_permission "/etcdserverpb.Auth/RoleRevokePermission",
     }
-    let password = PASSWORD.to_owned();
+    let password = password_in(request).to_owned();
     let (path, message) = match request.clone() {
         InternalRaftRequest { authenticate: Some(login), .. } => {
             ("/etcdserverpb.Auth/Authenticate", pb::AuthenticateRequest { name: login.name, password }.encode_to_vec())
@@ -61,6 +62,21 @@ pub(crate) fn call(request: &InternalRaftRequest) -> (&'static str, Bytes) {
         other => unreachable!("no client asks for {other:?}"),
     };
     (path, message.into())
+}
+
+/// The password of a login, or the new one of a user.
+pub(crate) fn password_in(request: &InternalRaftRequest) -> &str {
+    let changed = request.auth_user_change_password.as_ref().map(|change| &change.password);
+    changed
+        .or(request.authenticate.as_ref().map(|login| &login.password))
+        .filter(|it| !it.is_empty())
+        .map_or(PASSWORD, |it| it)
+}
+
+/// Whether `RangeStream` takes this request: it neither sorts nor filters.
+pub(crate) fn can_stream(range: &pb::RangeRequest) -> bool {
+    let bounds = [range.min_mod_revision, range.max_mod_revision, range.min_create_revision, range.max_create_revision];
+    (range.sort_order, range.sort_target, bounds) == (0, 0, [0; 4])
 }
 
 /// The answer to [`call`] as the member's stages have made it, before its header was filled in. An error that is none

@@ -52,10 +52,8 @@ pub(crate) const NEEDS_OPERATOR: &str = "no majority serves until an operator st
 /// What follows when a member takes part with less than it once had.
 const FORGETTING: &[&str] = &[
     LOST,
-    "a read lacks an acknowledged write",
     "a last copy is destroyed",
     "a salvage hides a loss",
-    "a revision has two changes",
     "a member has other entries than its leader",
     "a member takes part twice",
     "a known old copy votes",

@@ -246,7 +246,7 @@ impl Machine {
 
     /// Whether a disk fault allows this member to fail.
     pub(crate) fn may_fail(&self) -> bool {
-        self.has_damage() || self.excused_beats > 0 || self.is_operated
+        self.has_damage() || self.excused_beats > 0 || self.flags.capacity_bytes.is_some()
     }
 
     pub(crate) fn has_process(&self) -> bool {

@@ -15,11 +15,14 @@
 //! the store, such as members and conf state, are compared only at the end, by [`super::hash_kv`]. Data may be
 //! unreadable only on a faulty disk. A compaction must leave its own revision, at which a watch can still begin.
 
+use std::collections::BTreeMap;
+
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::{Error, Read, Revision};
 
+use super::contents::revisions;
 use super::digest::Digest;
-use super::{Checker, Objection, PerMember, Seen, object, slot};
+use super::{Checker, Objection, PerMember, Seen, object};
 use crate::facts::{Fact, RepairFact};
 
 /// The HashKV of the whole store is compared at indexes that are divisible by this number.
@@ -34,10 +37,10 @@ const ROWS_AT_BOOT: i64 = 128;
 #[derive(Debug)]
 pub(crate) struct AppliedHash {
     members: u64,
-    /// The state at each applied index; `None` if no member has published a view at this index.
-    states: Vec<Option<State>>,
+    /// The state at each applied index at which a member has published a view.
+    states: BTreeMap<u64, State>,
     /// For each revision, the digest of its rows, and the first member that had these rows.
-    rows: Vec<Option<(u64, u64)>>,
+    rows: BTreeMap<i64, (u64, u64)>,
     /// For each member, the last revision whose rows were compared. Each boot sets it to [`ROWS_AT_BOOT`] revisions
     /// before the member's newest one, so that the rows after it are compared again.
     looked: PerMember<i64>,
@@ -56,8 +59,8 @@ impl AppliedHash {
     pub(crate) fn new(members: u64) -> AppliedHash {
         AppliedHash {
             members,
-            states: Vec::new(),
-            rows: Vec::new(),
+            states: BTreeMap::new(),
+            rows: BTreeMap::new(),
             looked: PerMember::default(),
             has_faulty_disk: PerMember::default(),
         }
@@ -65,7 +68,7 @@ impl AppliedHash {
 
     fn state(&mut self, member: u64, view: &View, hash_due: bool) -> Result<(), Objection> {
         let (index, revision, compacted) = (view.applied_index(), view.rev(), view.compact_rev());
-        let state = slot(&mut self.states, index).get_or_insert(State { member, revision, compacted, hash: None });
+        let state = self.states.entry(index).or_insert(State { member, revision, compacted, hash: None });
         if (state.revision, state.compacted) != (revision, compacted) {
             let story = format!(
                 "at index {index} member {member} is at revision {revision}, compacted {compacted}, but member {} was \
@@ -78,7 +81,7 @@ impl AppliedHash {
             return Ok(());
         }
         let Some(found) = self.readable(member, view.hash_kv(0))? else { return Ok(()) };
-        let state = self.states[index as usize].as_mut().expect("just set");
+        let state = self.states.get_mut(&index).expect("just set");
         let (hash, other) = *state.hash.get_or_insert((found.hash, member));
         if hash != found.hash {
             let story = format!(
@@ -114,7 +117,7 @@ impl AppliedHash {
 
     fn hashes(&self, member: u64, index: u64) -> bool {
         let every = HASH_EVERY.max(index.next_power_of_two() / (2 * HASHES_A_DOUBLING));
-        index > 0 && index.is_multiple_of(every) && (member + index / every) % self.members < 2
+        index > 0 && index.is_multiple_of(every) && member.wrapping_add(index / every) % self.members < 2
     }
 
     /// Compares the member's rows that were not compared yet, if they belong to at least `least` revisions.
@@ -129,7 +132,7 @@ impl AppliedHash {
         };
         *self.looked.of(member) = upto;
         let mut rows = rows.iter().peekable();
-        for revision in from..=upto {
+        for revision in revisions(view, from) {
             let mut digest = Digest::new();
             while let Some(row) = rows.next_if(|row| row.revision.main <= revision) {
                 digest = digest.number(row.revision.sub as u64).bytes(&row.value);
@@ -140,7 +143,7 @@ impl AppliedHash {
     }
 
     fn row(&mut self, member: u64, revision: i64, digest: u64) -> Result<(), Objection> {
-        let (known, other) = *slot(&mut self.rows, revision as u64).get_or_insert((digest, member));
+        let (known, other) = *self.rows.entry(revision).or_insert((digest, member));
         if known != digest {
             let story = format!("members {other} and {member} have different rows at revision {revision}");
             return object("different rows at a revision", story);

@@ -6,6 +6,7 @@
 //! differ.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -43,6 +44,7 @@ pub(super) struct Archive {
     published: Vec<(u64, i64, u64)>,
     points: Vec<Point>,
     restorable: u64,
+    skipped: Vec<Range<i64>>,
     has_lost_objects: bool,
 }
 
@@ -77,6 +79,7 @@ impl Archive {
         if view.applied_index() <= index {
             return;
         }
+        self.skipped.extend(view.skipped().pop().filter(|newest| self.skipped.last() != Some(newest)));
         self.published.push((view.applied_index(), view.rev(), now_us));
         let is_due = self.points.last().is_none_or(|last| view.rev() >= last.revision + POINT_REVISIONS);
         if is_due && (view.applied_index(), view.rev()) == (index + 1, revision + 1) {
@@ -113,7 +116,9 @@ impl Archive {
         let (edge, off) = (edges[(dice >> 24) as usize % edges.len()], [-1, 0, 0, 1][(dice >> 44) as usize % 4]);
         let near = [Target::Revision(edge.revision + off), Target::Index(edge.index.saturating_add_signed(off))];
         let last = if is_end || dice >> 40 & 1 == 0 { Target::Newest } else { entry };
-        for target in revision.into_iter().chain([last]).chain(near) {
+        let is_skipped =
+            |it: &Target| matches!(it, Target::Revision(at) if self.skipped.iter().any(|it| it.contains(at)));
+        for target in revision.into_iter().chain([last]).chain(near).filter(|target| !is_skipped(target)) {
             let plan = match contents.plan(bucket, target).map_err(|error| unreadable(error.into()))? {
                 None if off != 0 && near.contains(&target) => continue,
                 plan => plan.ok_or_else(|| unreadable(format!("{target:?} is refused").into()))?,

@@ -12,6 +12,7 @@ use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::sometimes;
 
+use super::contents::revisions;
 use super::digest::Digest;
 use super::{Checker, Objection, PerMember, Seen, object};
 use crate::bucket::{EPOCH_MS, MemBucket, unix_ms};
@@ -54,7 +55,7 @@ impl ArchiveTimes {
         }
         let old = std::mem::replace(self.last.of(member), new);
         if old.term == new.term && self.leaders.get(&new.term) == Some(&member) {
-            for revision in old.revision + 1..=new.revision {
+            for revision in revisions(view, old.revision + 1) {
                 self.written_ms.entry(revision).or_insert(unix_ms);
             }
         }

@@ -143,7 +143,7 @@ impl ArchiveUpkeep {
                 if let Some(missing) = (0..parts).map(part).find(|part| !self.objects.contains_key(part)) {
                     return object("snapshot lacks a part", format!("{name} is completed without {missing}"));
                 }
-                if let Some(leader) = self.members.0.iter_mut().find(|member| member.leads == Some(end.term))
+                if let Some(leader) = self.members.0.values_mut().find(|member| member.leads == Some(end.term))
                     && let Some(last) = leader.last_snapshot.replace(snapshot).filter(|it| timeline.base() == Some(*it))
                     && last.moment.unix_ms > unix_ms(leader.troubled_until_us + RECOVERY_US)
                     && last.moment.unix_ms + self.archive_snapshot_ms > snapshot.moment.unix_ms
@@ -156,7 +156,7 @@ impl ArchiveUpkeep {
                     }
                 }
                 timeline.snapshots.insert(name.to_owned(), (snapshot, (0..parts).map(part).collect()));
-                self.members.0.iter_mut().for_each(|member| member.due_since_us = None);
+                self.members.0.values_mut().for_each(|member| member.due_since_us = None);
             }
             (Kind::Snapshot { .. }, Some(snapshot)) => {
                 timeline.late.insert(name.to_owned(), snapshot.moment.unix_ms);
@@ -318,7 +318,7 @@ impl Checker for ArchiveUpkeep {
                     ArchiverFact::Misdates => self.misdated = Some((now_us, self.published)),
                     ArchiverFact::Lost(name) => {
                         self.lost.insert(name.to_owned());
-                        self.members.0.iter_mut().for_each(|member| member.troubled(now_us));
+                        self.members.0.values_mut().for_each(|member| member.troubled(now_us));
                         for (number, timeline) in &mut self.timelines {
                             timeline.has_hole |= format::parse_log_name(*number, name).is_some();
                             timeline.end_name.take_if(|end_name| end_name == name);

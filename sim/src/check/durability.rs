@@ -37,8 +37,8 @@ const LOST: &str = "acknowledged write lost";
 pub(crate) struct Durability {
     cluster: Newest,
     of: PerMember<Member>,
-    /// The term of each committed entry. The entry with index 1 is at position 0.
-    terms: Vec<u64>,
+    /// The term of each committed entry, by its index.
+    terms: BTreeMap<u64, u64>,
     /// Revision of a published view -> the applied index of the first view with this revision.
     shown_at: BTreeMap<i64, u64>,
     newest: Option<Answered>,
@@ -81,7 +81,7 @@ impl Durability {
         Durability {
             cluster: Newest::initial(members),
             of: PerMember::default(),
-            terms: Vec::new(),
+            terms: BTreeMap::new(),
             shown_at: BTreeMap::new(),
             newest: None,
             writes: BTreeMap::new(),
@@ -141,10 +141,10 @@ impl Durability {
         }
         let Outcome::Done { revision, .. } = outcome else { return };
         let shown = self.shown_at.range(revision..).next();
-        let index = shown.map_or(0, |(_, index)| *index).min(self.terms.len() as u64);
+        let Some((&index, &term)) = shown.and_then(|(_, index)| self.terms.range(..=index).next_back()) else { return };
         if index > self.newest.as_ref().map_or(0, |newest| newest.index) {
             let told = format!("operation {number} ({operation}) of client {client} was done at revision {revision}");
-            self.newest = Some(Answered { index, term: self.terms[index as usize - 1], number, told });
+            self.newest = Some(Answered { index, term, number, told });
         }
     }
 
@@ -228,11 +228,12 @@ impl Checker for Durability {
         match seen {
             Seen::Booted { member, first, log, view, .. } => return self.booted(*member, *first, log, view),
             Seen::Persist { member, persist } => self.of.of(*member).mirror.persist(persist),
-            Seen::Synced { member, number } => self.of.of(*member).mirror.synced(*number),
-            Seen::Committed { entries, .. } => {
-                let known = self.terms.len() as u64;
-                self.terms.extend(entries.iter().filter(|entry| entry.index() > known).map(Entry::term));
+            Seen::Inherits(contents) => {
+                let leased = contents.rows.iter().filter(|kv| kv.lease != 0);
+                self.leased.extend(leased.map(|kv| String::from_utf8_lossy(&kv.key).into_owned()));
             }
+            Seen::Synced { member, number } => self.of.of(*member).mirror.synced(*number),
+            Seen::Committed { entries, .. } => self.terms.extend(entries.iter().map(|it| (it.index(), it.term()))),
             Seen::Published { view, .. } => {
                 let newest = self.shown_at.last_key_value().map_or(0, |(revision, _)| *revision);
                 if view.rev() > newest {

@@ -350,6 +350,15 @@ impl Checker for Leases {
 
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
+            Seen::Begins { index, contents, .. } => {
+                let lease = |ttl_s: i64| Lease { exists: true, ttl_ms: ttl_s as u64 * 1_000, ..Lease::default() };
+                self.leases = contents.leases.iter().map(|(id, ttl_s)| (*id, lease(*ttl_s))).collect();
+                self.committed = *index;
+            }
+            // A former history may have written these.
+            Seen::Booted { member, log, .. } => {
+                self.persisted(*member, &log[log.partition_point(|entry| entry.index() <= self.committed)..])
+            }
             Seen::Clocks(clocks) => self.clocks.extend(clocks.iter().copied()),
             Seen::Asked { number, operation: Operation::Lease(ask), .. } => self.asked(now_us, *number, ask),
             Seen::Answered { number, operation: Operation::Lease(ask), outcome, .. } => match outcome {

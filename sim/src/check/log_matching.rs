@@ -8,18 +8,20 @@
 //! the index. This costs one lookup for each entry. Entries that were released from a log, or replaced by a
 //! snapshot, are not compared.
 
+use std::collections::BTreeMap;
+
 use lockstep_core::member::raft::Persist;
 use lockstep_proto::raftpb::Entry;
 
 use super::digest::Digest;
 use super::expected_log::{Mirror, Misfit};
-use super::{Checker, Objection, PerMember, Seen, object, slot};
+use super::{Checker, Objection, PerMember, Seen, object};
 use crate::facts::{Fact, RepairFact};
 
 #[derive(Debug, Default)]
 pub(crate) struct LogMatching {
     /// For each index, the different entries that logs have had at this index, one for each term.
-    entries: Vec<Vec<Version>>,
+    entries: BTreeMap<u64, Vec<Version>>,
     mirrors: PerMember<Mirror>,
 }
 
@@ -60,7 +62,7 @@ impl LogMatching {
         // If the member had entries of a higher term than its term at boot, the crash has removed them. No other
         // member has received them, because a member sends nothing in a term before this term is durable. So other
         // entries may get the same index and term later.
-        for versions in &mut self.entries {
+        for versions in self.entries.values_mut() {
             versions.retain(|version| version.member != member || version.term <= term);
         }
         match self.mirrors.of(member).booted(first, log) {
@@ -105,7 +107,7 @@ impl LogMatching {
     }
 
     fn compare_one(&mut self, found: Version, index: u64) -> Result<(), Objection> {
-        let versions = slot(&mut self.entries, index);
+        let versions = self.entries.entry(index).or_default();
         let Some(known) = versions.iter_mut().find(|version| version.term == found.term) else {
             versions.push(found);
             return Ok(());

@@ -41,6 +41,8 @@ struct Known {
 
 #[derive(Debug, Default)]
 pub(crate) struct MembershipModel {
+    /// The membership before this index is unknown.
+    first: u64,
     /// The index of the last committed entry that this checker has processed.
     looked: u64,
     /// Log index of a committed change -> the membership after the change. Changes without effect are omitted.
@@ -138,7 +140,7 @@ impl MembershipModel {
 
     fn shown(&self, member: u64, index: u64, membership: &Membership) -> Result<(), Objection> {
         let (found, expected) = (Model::of(membership), self.as_of(index));
-        if found == expected {
+        if found == expected || index < self.first {
             return Ok(());
         }
         let story = format!(
@@ -171,7 +173,7 @@ impl MembershipModel {
         // it has transferred its leadership.
         let from = self.changes.range(..=status.applied).rev().nth(1).map_or(0, |(index, _)| *index);
         let is_known = || self.changes.range(from..).any(|(_, model)| model.voters() == voters) || voters.is_empty();
-        if is_new && !is_known() {
+        if is_new && status.applied >= self.first && !is_known() {
             let Status { id, applied, .. } = status;
             let story = format!(
                 "member {id} has applied entries up to {applied} and counts with the voters {voters:?}; the log makes \
@@ -221,7 +223,7 @@ impl MembershipModel {
     }
 
     fn at_rest(&self, status: &Status) -> Result<(), Objection> {
-        let Some(voters) = self.of.0.get(status.id as usize).map(|member| &member.voters) else { return Ok(()) };
+        let Some(voters) = self.of.0.get(&status.id).map(|member| &member.voters) else { return Ok(()) };
         let expected = self.as_of(status.applied).voters();
         if *voters == expected {
             return Ok(());
@@ -241,6 +243,11 @@ impl Checker for MembershipModel {
 
     fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
+            Seen::Begins { index, membership, .. } => {
+                (self.first, self.looked) = (*index, *index);
+                self.changes.insert(*index, Model::of(membership));
+                Ok(())
+            }
             Seen::Booted { member, log, .. } => {
                 let changes = log.iter().filter(|entry| change_of(entry).is_some());
                 let pending = changes.map(Entry::index).collect();

@@ -66,15 +66,16 @@
 //! * No txn reaches `--max-txn-range-keys` or `--max-txn-compared-bytes`. Nothing checks the turns of `--auto-defrag`,
 //!   or the size of the archive's lag at a follower.
 //! * The metric of an unreadable archive is checked only without retention.
-//! * Only `call` uses tokens; for other operations, a member knows the user of each client. No client has a wrong
-//!   password, tokens do not expire, and there are no JWTs. No client raises the alarm `CORRUPT`.
+//! * Only `call` uses tokens; for other operations, a member knows the user of each client. Tokens do not expire, and
+//!   there are no JWTs. No client raises the alarm `CORRUPT`.
 //! * The HTTP part of the v2 API is not simulated; clients send the requests that it makes.
 //! * Two members hash the whole store at every 64th index, and ever more rarely beyond 8,192; rows are compared at
 //!   every revision. Between these indexes, other differences are detected only in the rest phase.
-//! * No client calls `Observe`, `Leader`, `Proclaim`, `Resign`, `Unlock`, `RangeStream` or `LeaseLeases`. No tenant has
-//!   `--max-watches`. Keep-alives and revocations are those of `root`.
+//! * No client calls `Observe`, `Leader`, `Proclaim`, `Resign`, `Unlock` or `LeaseLeases`. No tenant has
+//!   `--max-watches`.
 //! * The check for corruption at a start does not run.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -87,6 +88,7 @@ use lockstep_proto::etcdserverpb::{AlarmMember, InternalRaftRequest};
 use lockstep_proto::mvccpb::{Event, KeyValue};
 use lockstep_proto::raftpb::{Entry, EntryType, HardState, Message};
 
+pub use self::contents::StoreContents;
 #[doc(hidden)]
 pub use self::jury::Jury;
 pub use self::model::{Answered, Served};
@@ -113,6 +115,7 @@ mod archive_upkeep;
 pub(crate) mod at_most_once;
 #[doc(hidden)]
 pub mod availability;
+mod contents;
 pub(crate) mod digest;
 pub(crate) mod durability;
 pub(crate) mod election_safety;
@@ -161,7 +164,13 @@ mod withdrawals;
 pub mod writes;
 
 /// One event of a run.
+#[derive(Clone)]
 pub enum Seen<'a> {
+    /// The history begins with a store that has applied the entry with this index.
+    Begins { index: u64, membership: &'a Membership, contents: &'a StoreContents },
+    /// In a run with an operator: what the first member has when it begins to serve. No client of this history has written
+    /// these rows. They follow as the first [`Seen::Made`].
+    Inherits(&'a StoreContents),
     /// The ids that were used before this cluster was restored. Shown before any member starts.
     Former(&'a Former),
     /// A member has booted. `log` holds the entries of its write-ahead log. `first` is the index of the first of
@@ -253,6 +262,35 @@ pub enum Seen<'a> {
     AtRest { status: &'a Status, view: &'a Arc<View> },
     /// The last event of a run.
     Over,
+}
+
+impl Seen<'_> {
+    /// The member that the event concerns, if it has such a field.
+    pub(crate) fn member_mut(&mut self) -> Option<&mut u64> {
+        match self {
+            Seen::Booted { member, .. }
+            | Seen::Ended { member }
+            | Seen::Persist { member, .. }
+            | Seen::Synced { member, .. }
+            | Seen::Stored { member, .. }
+            | Seen::Queued { member, .. }
+            | Seen::Committed { member, .. }
+            | Seen::Replaced { member, .. }
+            | Seen::Published { member, .. }
+            | Seen::Members { member, .. }
+            | Seen::Lost { member }
+            | Seen::Alarms { member, .. }
+            | Seen::Watch { member, .. }
+            | Seen::V2Tree { member, .. }
+            | Seen::RenewsAt { member, .. }
+            | Seen::Asked { member, .. }
+            | Seen::Answered { member, .. }
+            | Seen::Turn { member, .. }
+            | Seen::Served { member, .. }
+            | Seen::Within { member, .. } => Some(member),
+            _ => None,
+        }
+    }
 }
 
 /// What happens to a watch of the v2 API.
@@ -421,6 +459,16 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
     checkers
 }
 
+/// Those of [`all`] that a run needs.
+pub(crate) fn of_run(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
+    let mut checkers = all(knobs);
+    checkers.retain(|checker| knobs.archive_ms > 0 || !checker.name().starts_with("archive"));
+    if let Some(mutation) = knobs.mutation.filter(|_| knobs.named_checkers_only > 0) {
+        checkers.retain(|checker| mutation.checkers().contains(&checker.name()));
+    }
+    checkers
+}
+
 fn object(place: &'static str, story: String) -> Result<(), Objection> {
     Err(Objection::new(place, story))
 }
@@ -448,26 +496,16 @@ pub(crate) fn request_of(entry: &Entry) -> Option<InternalRaftRequest> {
     prost::Message::decode(entry.data.clone().filter(|_| entry.r#type() == EntryType::EntryNormal)?).ok()
 }
 
-/// The item at this index. The list grows if it is too short.
-fn slot<T: Default>(list: &mut Vec<T>, index: u64) -> &mut T {
-    let at = index as usize;
-    if list.len() <= at {
-        list.resize_with(at + 1, T::default);
-    }
-    &mut list[at]
-}
-
 /// One value for each member, found by the member's id.
 #[derive(Debug, Default)]
-struct PerMember<T>(Vec<T>);
+struct PerMember<T>(BTreeMap<u64, T>);
 
 impl<T: Default> PerMember<T> {
     fn of(&mut self, member: u64) -> &mut T {
-        slot(&mut self.0, member)
+        self.0.entry(member).or_default()
     }
 
-    /// The ids and values of all members, from member 1 to the highest id that was passed to `of`.
     fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
-        (0..).zip(&self.0).skip(1)
+        self.0.iter().map(|(id, value)| (*id, value))
     }
 }

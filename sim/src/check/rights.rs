@@ -232,6 +232,9 @@ impl Checker for Rights {
 
     fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
+            Seen::Begins { index, contents, .. } => {
+                (self.committed, self.history) = (*index, vec![(0, contents.users.clone())]);
+            }
             Seen::Committed { entries, .. } => {
                 unseen(&mut self.committed, entries).iter().for_each(|entry| self.committed(entry))
             }

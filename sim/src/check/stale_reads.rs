@@ -19,6 +19,8 @@
 
 use std::collections::BTreeMap;
 
+use lockstep_proto::mvccpb::KeyValue;
+
 use super::writes;
 use super::{Checker, Objection, Seen, object_naming};
 use crate::history::{Operation, Outcome};
@@ -69,6 +71,14 @@ struct Found {
 impl StaleReads {
     pub fn new() -> StaleReads {
         StaleReads::default()
+    }
+
+    fn inherit(&mut self, row: &KeyValue) {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let (key, value) = (self.keys.entry(text(&row.key)).or_default(), (row.version > 0).then(|| text(&row.value)));
+        key.asked.entry(value.clone()).or_default().push((NOBODY, Fate::Done(row.mod_revision)));
+        key.asked.entry(None).or_default().extend((row.lease != 0).then_some((NOBODY, Fate::Open)));
+        key.done.insert(row.mod_revision, value);
     }
 
     fn asked(&mut self, number: u64, operation: &Operation) {
@@ -203,6 +213,10 @@ impl Checker for StaleReads {
 
     fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
+            Seen::Inherits(contents) => {
+                contents.rows.iter().for_each(|row| self.inherit(row));
+                Ok(())
+            }
             Seen::Asked { number, operation, .. } => {
                 self.asked(*number, operation);
                 Ok(())

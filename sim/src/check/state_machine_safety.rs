@@ -17,6 +17,8 @@
 //! majority of the voters from before the member's last step, or of those from after it. [`super::membership`]
 //! checks the configuration itself.
 
+use std::collections::BTreeMap;
+
 use lockstep_core::member::raft::{Persist, Role, Status};
 use lockstep_core::wal::SnapshotMark;
 use lockstep_proto::raftpb::Entry;
@@ -28,8 +30,10 @@ use crate::facts::Fact;
 
 #[derive(Debug, Default)]
 pub(crate) struct StateMachineSafety {
-    /// The committed entries. The entry with index 1 is the first element.
-    committed: Vec<Committed>,
+    /// The entries up to this index were committed before the history began.
+    inherited: Option<u64>,
+    /// By index.
+    committed: BTreeMap<u64, Committed>,
     /// The checker has found the entries up to this index to be durable on a majority.
     settled: u64,
     of: PerMember<Member>,
@@ -80,13 +84,13 @@ impl StateMachineSafety {
         for entry in entries {
             let (index, term) = (entry.index(), entry.term());
             let this = self.of.of(member);
-            if index != this.handed_out + 1 {
+            if index != this.handed_out + 1 && member != 0 {
                 let story = format!("member {member} commits entry {index} after entry {}", this.handed_out);
                 return object("commits out of order", story);
             }
             this.handed_out = index;
             let found = Committed { term, digest: digest(entry), member };
-            match self.committed.get(index as usize - 1) {
+            match self.committed.get(&index) {
                 Some(known) if (known.term, known.digest) != (found.term, found.digest) => {
                     let story = format!(
                         "member {member} commits entry {term}/{index}, where member {} committed {}/{index}{}",
@@ -97,7 +101,7 @@ impl StateMachineSafety {
                     return object("different entries committed", story);
                 }
                 Some(_) => {}
-                None => self.committed.push(found),
+                None => drop(self.committed.insert(index, found)),
             }
             if index > self.settled {
                 self.settle(member, index, term)?;
@@ -130,7 +134,7 @@ impl StateMachineSafety {
     fn persist(&mut self, member: u64, persist: &Persist) -> Result<(), Objection> {
         let this = self.of.of(member);
         if let Some(SnapshotMark { index, term }) = persist.snapshot {
-            if self.committed.get(index as usize - 1).is_none_or(|committed| committed.term != term) {
+            if self.committed.get(&index).map_or(Some(index) > self.inherited, |committed| committed.term != term) {
                 let story =
                     format!("member {member} accepts a snapshot at entry {term}/{index}, which was never committed");
                 return object("snapshot of what was not committed", story);
@@ -139,7 +143,7 @@ impl StateMachineSafety {
         }
         for entry in &persist.entries {
             let (index, term) = (entry.index(), entry.term());
-            let Some(committed) = self.committed.get(index as usize - 1) else { break };
+            let Some(committed) = self.committed.get(&index) else { break };
             if term != committed.term && this.mirror.written().term(index) == Some(committed.term) {
                 let story = format!(
                     "member {member} overwrites entry {}/{index}, which member {} committed, with {term}/{index}",
@@ -154,7 +158,8 @@ impl StateMachineSafety {
 
     fn applied(&mut self, member: u64, index: u64) -> Result<(), Objection> {
         let handed_out = self.of.of(member).handed_out;
-        let known = handed_out.min(self.committed.len() as u64);
+        let known =
+            handed_out.min(self.committed.keys().next_back().map_or(0, |last| *last).max(self.inherited.unwrap_or(0)));
         if index > known {
             let story =
                 format!("member {member} has applied entry {index}, but only entries up to {known} were committed");
@@ -171,7 +176,17 @@ impl Checker for StateMachineSafety {
 
     fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
-            Seen::Booted { member, first, log, view, .. } => self.booted(*member, *first, log, view.applied_index()),
+            Seen::Booted { member, first, log, view, hard_state } => {
+                if self.inherited.is_some() && !self.of.0.contains_key(member) {
+                    // The members that had these entries may not run yet, or belong to the former history.
+                    self.settled = self.settled.max(hard_state.commit());
+                }
+                self.booted(*member, *first, log, view.applied_index())
+            }
+            Seen::Begins { index, .. } => {
+                self.inherited = Some(*index);
+                Ok(())
+            }
             Seen::Stepped { status, voters } => self.stepped(status, voters),
             Seen::Persist { member, persist } => self.persist(*member, persist),
             Seen::Synced { member, number } => {

@@ -4,21 +4,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use lockstep_core::base64;
 use lockstep_core::member::apply::txn::is_readonly;
 use lockstep_core::member::auth::Auth;
 use lockstep_core::member::error::EtcdError;
-use lockstep_proto::authpb::Permission;
+use lockstep_core::mvcc::read::Error;
+use lockstep_core::mvcc::{Bucket, View};
 use lockstep_proto::authpb::permission::Type;
+use lockstep_proto::authpb::{self, Permission};
 use lockstep_proto::etcdserverpb::alarm_request::AlarmAction;
 use lockstep_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 
+use super::contents::records;
 use super::model::shape::{Part, contains, parts};
 
 const ROOT: &str = "root";
 
 type Decision = Result<(), EtcdError>;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Users {
     pub(super) is_on: bool,
     /// The number of changes, which is one less than the auth revision.
@@ -27,9 +31,10 @@ pub(crate) struct Users {
     roles: BTreeMap<String, Vec<Permission>>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 struct User {
-    has_password: bool,
+    /// The hash. It is empty if the user has none.
+    password: Vec<u8>,
     roles: BTreeSet<String>,
 }
 
@@ -41,6 +46,22 @@ pub(crate) enum Access {
 }
 
 impl Users {
+    /// Those that a store has.
+    pub(super) fn of(view: &View) -> Result<Users, Error> {
+        let name = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
+        let user = |user: authpb::User| {
+            (name(&user.name), User { password: user.password, roles: user.roles.into_iter().collect() })
+        };
+        let role = |role: authpb::Role| (name(&role.name), role.key_permission);
+        let revision = view.bucket_get(Bucket::Auth, b"authRevision")?.and_then(|bytes| bytes.try_into().ok());
+        Ok(Users {
+            is_on: view.bucket_get(Bucket::Auth, b"authEnabled")?.is_some_and(|value| value == [1]),
+            changes: revision.map_or(0, u64::from_be_bytes).saturating_sub(1),
+            users: records(view, Bucket::AuthUsers)?.into_iter().map(user).collect(),
+            roles: records(view, Bucket::AuthRoles)?.into_iter().map(role).collect(),
+        })
+    }
+
     /// Applies a change of users, if this request is one. Returns whether something has changed.
     pub(crate) fn apply(&mut self, request: &InternalRaftRequest) -> bool {
         let by = request.header.as_ref().map_or("", |header| &header.username);
@@ -90,14 +111,19 @@ impl Users {
             Request { auth_disable: Some(_), .. } if is_on => self.is_on = false,
             Request { auth_user_add: Some(add), .. } => {
                 require(!self.users.contains_key(&add.name), EtcdError::UserAlreadyExists)?;
-                let has_password = !add.options.unwrap_or_default().no_password;
-                self.users.insert(add.name.clone(), User { has_password, roles: BTreeSet::new() });
+                let password = base64::decode(add.hashed_password.as_bytes()).unwrap_or_default();
+                self.users.insert(add.name.clone(), User { password, roles: BTreeSet::new() });
             }
             Request { auth_user_delete: Some(delete), .. } => {
                 spare(delete.name == ROOT)?;
                 self.users.remove(&delete.name).ok_or(EtcdError::UserNotFound)?;
             }
-            Request { auth_user_change_password: Some(change), .. } => _ = self.roles_of(&change.name)?,
+            Request { auth_user_change_password: Some(change), .. } => {
+                let password = &mut self.users.get_mut(&change.name).ok_or(EtcdError::UserNotFound)?.password;
+                if !password.is_empty() {
+                    *password = base64::decode(change.hashed_password.as_bytes()).unwrap_or_default();
+                }
+            }
             Request { auth_user_grant_role: Some(grant), .. } => {
                 let is_role = grant.role == ROOT || self.roles.contains_key(&grant.role);
                 let roles = self.roles_of(&grant.user)?;
@@ -143,8 +169,13 @@ impl Users {
     /// Returns the auth revision of the login.
     pub(super) fn log_in(&self, user: &str) -> Result<u64, EtcdError> {
         require(self.is_on, EtcdError::AuthNotEnabled)?;
-        require(self.users.get(user).is_some_and(|user| user.has_password), EtcdError::AuthFailed)?;
+        require(self.users.get(user).is_some_and(|user| !user.password.is_empty()), EtcdError::AuthFailed)?;
         Ok(self.changes + 1)
+    }
+
+    pub(super) fn has_password(&self, user: &str, password: &str) -> bool {
+        let hash = self.users.get(user).and_then(|user| str::from_utf8(&user.password).ok());
+        hash.is_some_and(|hash| bcrypt::verify(password, hash).unwrap_or(false))
     }
 
     /// What a member decides when a call arrives.
@@ -191,7 +222,7 @@ impl Users {
         };
         let has_user = |(name, user): (&String, &User)| {
             let Some(found) = auth.user(name) else { return false };
-            found.roles.iter().eq(&user.roles) && found.password.is_empty() != user.has_password
+            found.roles.iter().eq(&user.roles) && found.password == user.password
         };
         (auth.is_enabled(), auth.revision()) == (self.is_on, self.changes + 1)
             && (auth.users().count(), auth.roles().count()) == (self.users.len(), self.roles.len())

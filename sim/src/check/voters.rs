@@ -27,7 +27,7 @@ impl Newest {
     pub(crate) fn see(&mut self, seen: &Seen) {
         match seen {
             Seen::Lost { member } => drop(self.lost.insert(*member)),
-            Seen::Members { index, membership, .. } if *index > self.index => {
+            Seen::Begins { index, membership, .. } | Seen::Members { index, membership, .. } if *index > self.index => {
                 self.index = *index;
                 self.replicas = replica::ids(membership);
                 self.voters = membership.voters().map(|member| member.id).collect();

@@ -26,17 +26,22 @@
 //! events of the history that match its request, without a gap. At the end of the run, the watcher must have
 //! received all matching events, unless it or another watcher at its member is still catching up.
 //!
+//! A watcher that begins after the first of the revisions which a new history has skipped must be canceled.
+//!
 //! The checker does not check how fast events arrive. It ignores the events of revisions that were compacted before
 //! any member showed them. An event may lack its previous value if a compaction may have removed that value. As in
 //! etcd, a compaction keeps only the last change of a key in its own revision, so a watch from there lacks others.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use lockstep_core::member::error::EtcdError;
 use lockstep_core::mvcc::read::Read;
+use lockstep_core::sometimes;
 use lockstep_proto::mvccpb::event::EventType;
 use lockstep_proto::mvccpb::{Event, KeyValue};
 
+use super::contents::skip_in;
 use super::{Checker, Objection, Seen, WatchEvent, object};
 use crate::ops::WatchSpec;
 use crate::words::text;
@@ -51,6 +56,7 @@ pub struct Watches {
     /// The history is complete from this revision on.
     known_from: i64,
     last: i64,
+    skipped: Vec<Range<i64>>,
     /// The compact revision of each member.
     compacted: BTreeMap<u64, i64>,
     watchers: BTreeMap<u64, Watcher>,
@@ -110,12 +116,14 @@ impl Watches {
     }
 
     fn made(&mut self, revision: i64, events: &[KeyValue]) -> Result<(), Objection> {
-        if revision > self.last + 1 {
+        let skip = skip_in(events);
+        if revision > self.last + 1 && skip.is_none() {
             // The revisions in between were compacted before any member showed them.
             self.known_from = revision;
         }
         let is_known = self.known_from <= 2;
         self.last = revision;
+        self.skipped.extend(skip.filter(|skipped| revision < skipped.end));
         let (mut changes, mut before) = (Vec::with_capacity(events.len()), BTreeMap::new());
         for kv in events {
             let prev = self.newest.remove(&*kv.key);
@@ -154,6 +162,8 @@ impl Watches {
             return Ok(());
         }
         let Some(watcher) = self.watchers.get_mut(&name) else { return Ok(()) };
+        // Its client has seen a change that this history lacks.
+        let skip = self.skipped.iter().find(|skipped| (skipped.start + 1..skipped.end).contains(&watcher.from));
         match event {
             WatchEvent::Asked { .. } => {}
             WatchEvent::Created { revision } => {
@@ -161,6 +171,11 @@ impl Watches {
                 if watcher.from == 0 {
                     (watcher.next, watcher.from) = (revision + 1, revision + 1);
                 }
+            }
+            WatchEvent::Events { .. } | WatchEvent::Progress { .. } if skip.is_some() => {
+                let story =
+                    format!("{} begins at {}, which this history has skipped", watcher.describe(name), watcher.from);
+                return object("watch of a former history goes on", story);
             }
             WatchEvent::Events { revision, events } => {
                 watcher.heard_us = Some(now_us);
@@ -196,7 +211,8 @@ impl Watches {
             WatchEvent::Compacted { revision } => {
                 watcher.is_live = false;
                 let compacted = self.compacted.get(&member).copied().unwrap_or(0);
-                if *revision > compacted || *revision <= watcher.next {
+                sometimes!(skip.is_some(), "judged: fleet's watch after a recovery");
+                if skip.is_none_or(|it| it.end != *revision) && (*revision > compacted || *revision <= watcher.next) {
                     let story = format!(
                         "watcher {name} from {} has received everything before {}, and is canceled because history \
                          before {revision} is gone; the compact revision of member {member} is {compacted}",

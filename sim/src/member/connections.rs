@@ -13,6 +13,7 @@ use http::{HeaderMap, HeaderValue, Response, header};
 use http_body_util::BodyExt;
 use lockstep_core::member::fair::Flow;
 use lockstep_core::member::v2;
+use lockstep_proto::etcdserverpb::RangeStreamResponse;
 use lockstep_server::connection::limits::Account;
 use prost::Message;
 use tokio::sync::{Notify, mpsc};
@@ -21,6 +22,7 @@ use tonic::{Code, Status};
 use super::environment::{Report, Surroundings, Told};
 use super::server::SimServer;
 use super::tasks::Origin;
+use crate::grpc;
 use crate::ops::v2::{Method, V2Op};
 
 /// The flag for compression, and the length.
@@ -71,7 +73,7 @@ impl SimServer {
             };
             let answer = match answered {
                 Ok(message) => Ok(message.slice(PREFIX_BYTES..)),
-                Err(response) => only_message(response, is_slow).await,
+                Err(response) => only_message(response, is_slow, path == grpc::RANGE_STREAM).await,
             };
             surroundings.report(Report::Tells(origin, Told::Answer(answer)));
         });
@@ -217,13 +219,18 @@ impl Messages {
     }
 }
 
-async fn only_message(response: Response<Body>, is_slow: bool) -> Result<Bytes, Status> {
+async fn only_message(response: Response<Body>, is_slow: bool, is_streamed: bool) -> Result<Bytes, Status> {
     let (mut messages, mut all) = (Messages::of(response)?, Vec::new());
     while let Some(some) = messages.next().await? {
         all.extend(some);
         if is_slow {
             tokio::task::yield_now().await;
         }
+    }
+    if is_streamed {
+        // Protobuf merges the messages that follow each other.
+        let merged: RangeStreamResponse = grpc::decode(all.concat().into());
+        return Ok(merged.range_response.unwrap_or_default().encode_to_vec().into());
     }
     let [message] = all.try_into().expect("a unary call has one answer");
     Ok(message)

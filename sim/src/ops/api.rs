@@ -24,13 +24,14 @@
 //! * `alarm raise 77`, `alarm disarm 77`, `alarm list`: none; the alarm is `NOSPACE` of member 77.
 //! * `tenant add shop`, `tenant set shop`, `tenant delete shop`: `prefix a/ and b/`, `user ann and bob`, `max-keys 3`,
 //!   `max-bytes 500`, `read-rate 5`, `write-rate 2`, `weight 3`.
-//! * `add-user ann`, `passwd ann`, `delete-user ann`, `delete-role r0`, and the other changes of users: none; such a
-//!   user has a password.
-//! * `login ann 5`: none; the token is named 5.
+//! * `add-user ann`, `delete-user ann`, `delete-role r0`, and the other changes of users: none; such a user has the
+//!   password `secret`.
+//! * `passwd ann`, `login ann 5`: `password other`. The token of this login is named 5.
 //!
 //! Any call can end with these words, in this order:
 //!
-//! * `chunked`: the request takes the way of a long one, and the client reads the answer slowly.
+//! * `chunked`: the request takes the way of a long one, and the client reads the answer slowly. A client with an even
+//!   number calls `RangeStream` for a `get` that neither sorts nor filters.
 //! * `token 5`, `as root`, `anonymous`: a token, the name in a certificate, or neither. The default is a certificate of
 //!   the client's user.
 //! * `within 20ms`: the client gives up after this time.
@@ -132,9 +133,13 @@ fn request(words: &mut Words) -> Result<InternalRaftRequest, String> {
         "login" => {
             let login = request.authenticate.insert(Default::default());
             (login.name, login.simple_token) = (word(words, "a user")?, word(words, "a token")?);
+            login.password = password(words)?;
         }
         "add-user" => request.auth_user_add.get_or_insert_default().name = word(words, "a user")?,
-        "passwd" => request.auth_user_change_password.get_or_insert_default().name = word(words, "a user")?,
+        "passwd" => {
+            let change = request.auth_user_change_password.get_or_insert_default();
+            (change.name, change.password) = (word(words, "a user")?, password(words)?);
+        }
         "delete-user" => request.auth_user_delete.get_or_insert_default().name = word(words, "a user")?,
         "delete-role" => request.auth_role_delete.get_or_insert_default().role = word(words, "a role")?,
         verb => {
@@ -144,6 +149,10 @@ fn request(words: &mut Words) -> Result<InternalRaftRequest, String> {
         }
     }
     Ok(request)
+}
+
+fn password(words: &mut Words) -> Result<String, String> {
+    if words.take("password") { word(words, "a password") } else { Ok(String::new()) }
 }
 
 fn range(words: &mut Words) -> Result<pb::RangeRequest, String> {

@@ -32,11 +32,14 @@ use crate::words::{Words, text};
 
 /// The client that is the user `root`.
 pub(crate) const ADMIN: u64 = 1;
+/// In a run with an operator, each machine has a client of its own, which is `root`, too. Its number is this plus that of
+/// the machine.
+pub(crate) const LOCAL_CLIENTS: u64 = 1_000_000;
 const USERS: [&str; 3] = ["u0", "u1", "u2"];
 
 /// The user that a client is once users are on.
 pub(crate) fn user(client: u64) -> &'static str {
-    if client == ADMIN { "root" } else { USERS[(client % USERS.len() as u64) as usize] }
+    if client == ADMIN || client > LOCAL_CLIENTS { "root" } else { USERS[(client % USERS.len() as u64) as usize] }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -275,7 +275,14 @@ fn guided_knobs(until_ms: u64, mutation: Mutation, seed: u64) -> Knobs {
         return Knobs { named_checkers_only: 1, ..subject.draw(seed, mutation.members()) };
     }
     let mut knobs = match mutation.trigger() == [operator::KIND.name] {
-        true => OPERATORS.draw(seed, mutation.members()),
+        // The ledger needs only the local clients.
+        true => Knobs {
+            work: BTreeSet::new(),
+            users: 0,
+            api_server: 0,
+            archive_ms: 0,
+            ..OPERATORS.draw(seed, mutation.members())
+        },
         false => Knobs::draw(seed, mutation.members(), super::options::whole_ms(until_ms), Profile::Swarm),
     };
     knobs.named_checkers_only = 1;

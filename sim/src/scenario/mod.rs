@@ -154,6 +154,9 @@ impl Scenario {
             (scenario.knobs.safety_ms, scenario.knobs.core_ms) = (scenario.until_ms(), 0);
             scenario.knobs.rest_ms = LEAST_PHASE_MS;
         }
+        if !reader.said.contains_key("work") && has_operator(&scenario.knobs, &scenario.events) {
+            scenario.knobs.work.clear();
+        }
         scenario.complete().map_err(last)?;
         Ok(scenario)
     }
@@ -252,6 +255,7 @@ impl fmt::Display for Scenario {
             writeln!(out, "trace {hash}")?;
         }
         let mut plain = Knobs::plain(self.knobs.members, self.until_ms());
+        plain.work.retain(|_| !has_operator(&self.knobs, &self.events));
         let server = plain.clone().with_server_defaults();
         if self.knobs.differences(&server).len() < self.knobs.differences(&plain).len() {
             writeln!(out, "defaults server")?;

@@ -54,6 +54,8 @@ struct Api {
     alarms: u64,
     logins: u64,
     tokens: VecDeque<String>,
+    /// The words for the password that was last asked for, by user.
+    passwords: BTreeMap<&'static str, &'static str>,
 }
 
 /// What only some runs have, because it changes the run for all workloads.
@@ -156,12 +158,17 @@ impl Api {
 
     fn change_users(&mut self, random: &mut Random) -> String {
         let (user, keys, role) = (random.pick(&USERS), random.pick(&PERMISSIONS), random.pick(&["keys", "more"]));
+        let password = random.pick(&["", "", " password other"]);
         match random.below(46) {
             0..15 => {
                 self.logins += 1;
-                format!("login {} {}", if random.permille(50) { "root" } else { user }, self.logins)
+                let password = self.passwords.get(user).filter(|_| random.permille(800)).unwrap_or(password);
+                format!("login {} {}{password}", if random.permille(50) { "root" } else { user }, self.logins)
             }
-            15..20 => format!("passwd {user}"),
+            15..20 => {
+                self.passwords.insert(user, password);
+                format!("passwd {user}{password}")
+            }
             20 => {
                 self.plan_user(user);
                 format!("delete-user {user}")

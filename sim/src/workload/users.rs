@@ -116,6 +116,7 @@ impl Users {
         Operation::Lease(match random.below(10) {
             _ if !self.leasing.contains(&client) => LeaseOp::Grant { lease: own, ttl_s: TTL_S },
             0..4 => LeaseOp::Attach { key: one_of("vault", random), value: fresh(), lease: own },
+            4..6 => LeaseOp::Keep { lease: own, every_us: 500_000 },
             _ => match self.leasing.iter().nth(random.below(self.leasing.len() as u64) as usize) {
                 Some(other) => LeaseOp::Keys { lease: LEASES + *other as i64 },
                 None => LeaseOp::Keys { lease: own },

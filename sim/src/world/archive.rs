@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use lockstep_core::member::archive::format::timeline_name;
 use lockstep_core::member::archive::format::{Header, TIMELINES};
 use lockstep_core::member::archive::service::{Orders, Service, keep_all};
 use lockstep_core::member::archive::{Checks, Facts, Lane, News, Settings};
@@ -9,9 +10,11 @@ use lockstep_core::member::moments::{Moment, Moments};
 use lockstep_core::mvcc::View;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::bucket::Error;
+use lockstep_core::sometimes;
 
 use super::events::{ArchiveStep, BucketArrival, What};
 use super::site::{Failure, Phase, Site};
+use super::state::history::HistoryCheckers;
 use crate::bucket::{self, MemBucket, Request, Transcript};
 use crate::check::Seen;
 use crate::choices::Point;
@@ -48,7 +51,7 @@ impl Archives {
             return;
         }
         let settings = Settings {
-            cluster_id: 1,
+            cluster_id: if site.is_operated() { site.machines[&id].member.cluster_id } else { 1 },
             interval_ms: site.knobs.archive_ms,
             snapshot_interval_ms: site.knobs.archive_snapshot_ms,
             retention_ms: site.knobs.archive_retention_ms,
@@ -84,7 +87,7 @@ impl Archives {
             return;
         };
         let history = member.membership().map(|membership| membership.history()).unwrap_or_default();
-        let (archiving, leads) = (self.archiving(id), (status.leader == id).then_some(status.term));
+        let (archiving, leads) = (self.archiving(id), (status.leader == status.id).then_some(status.term));
         let facts = Facts { now, unix_ms, leads, view: &view, moments: &archiving.moments };
         // The cluster becomes quiet before the end of the run.
         let Orders { jobs, heartbeat, state, vouched, pause_ms } =
@@ -98,14 +101,18 @@ impl Archives {
         assert!(state.lag_ms == lag_ms.or(Some(0)) || leads.is_none() && lag_ms.is_some(), "wrong lag of the archive");
         // The log counts whole segments, and a few may have no entry.
         let half_bytes = site.knobs.archive_log_bytes / 2;
+        // A follower takes a former history's timeline as it is, if that is ahead.
+        let is_own = state
+            .timeline
+            .map_or(site.histories.len() == 1, |it| owner(site, &timeline_name(it)) == site.history_of(id));
         let poll = ArchiverPoll {
             leads,
             applied: view.applied_index().min(log.last_index()),
             log_first: log.first_index(),
             has_room: half_bytes >= 4 * member.setup().segment_bytes
                 && member.log_first_within(half_bytes) <= log.first_index(),
-            reported,
-            vouched: vouched.map(|moment| (moment.index, moment.unix_ms)),
+            reported: if is_own { reported } else { 0 },
+            vouched: vouched.filter(|_| is_own).map(|moment| (moment.index, moment.unix_ms)),
         };
         site.tell(id, Fact::Archiver(ArchiverFact::Polled(poll)));
         let expires = site.expires_at(id);
@@ -123,15 +130,19 @@ impl Archives {
     }
 
     pub(super) fn bucket_arrival(&mut self, site: &mut Site, arrival: BucketArrival) -> Result<(), Failure> {
-        let BucketArrival { member, boot, lane, request } = arrival;
+        let BucketArrival { member, history, boot, lane, request } = arrival;
         let answer = self.bucket.answer(&request);
         let result = answer.as_ref().map_or_else(ToString::to_string, |_| "ok".to_owned());
         site.say(&format!("{member:x} bucket: {request}: {result}"));
         if let (Request::Create { name, header, body }, Ok(_)) = (&request, &answer) {
-            site.show(&Seen::Archived { name, header, body })?;
+            take_timeline(site, history, name);
+            owner(site, name).map_or(Ok(()), |owner| site.show_to(owner, &Seen::Archived { name, header, body }))?;
         }
-        if let Request::Delete(names) = &request {
-            site.tell(member, Fact::Archiver(ArchiverFact::Removed(names)));
+        if let Request::Delete(names) = &request
+            && let Some(owner) = names.first().and_then(|name| owner(site, name))
+        {
+            let member = site.id_at(member);
+            site.show_to(owner, &Seen::Within { member, fact: &Fact::Archiver(ArchiverFact::Removed(names)) })?;
         }
         if let Some(lane) = lane {
             site.after(SLOWER * site.knobs.delay_us, member, boot, What::Archive(ArchiveStep::Answered(lane, answer)));
@@ -145,7 +156,13 @@ impl Archives {
             return Ok(());
         }
         site.after(CHECK_US, 0, 0, What::ShowBucket);
-        site.show(&Seen::Bucket { bucket: &self.bucket, is_end: site.now_us == site.end_us })
+        if !site.is_operated() {
+            return site.show(&Seen::Bucket { bucket: &self.bucket, is_end: site.now_us == site.end_us });
+        }
+        (0..site.histories.len()).try_for_each(|history| {
+            let bucket = &self.bucket.part(|name| owner(site, name) == Some(history));
+            site.show_to(history, &Seen::Bucket { bucket, is_end: false })
+        })
     }
 
     /// Returns whether the job has ended.
@@ -210,7 +227,13 @@ impl Archives {
         // No request outlasts the phases with faults, because the archive must be complete at the end.
         let calm_us = (site.knobs.safety_ms + site.knobs.core_ms) * 1_000;
         if let Some(late_us) = late_us.map(|late_us| late_us.min(calm_us.saturating_sub(site.now_us))) {
-            let arrival = BucketArrival { member, boot, lane: is_answered.then_some(lane), request };
+            let arrival = BucketArrival {
+                member,
+                history: site.history_of(member),
+                boot,
+                lane: is_answered.then_some(lane),
+                request,
+            };
             site.after(way_us + late_us, 0, 0, What::BucketArrival(Box::new(arrival)));
         }
         if !is_answered {
@@ -260,4 +283,26 @@ fn show_request(site: &mut Site, member: u64, request: &Request) {
         _ => return,
     };
     site.tell(member, Fact::Archiver(fact));
+}
+
+/// A member of this history has created an object. If its log has the witness of a former history's timeline, it
+/// continues that. Only the checker `archive` can follow it there.
+fn take_timeline(site: &mut Site, history: Option<usize>, name: &str) {
+    let (former, Some(number)) = (owner(site, name), timeline_of(name)) else { return };
+    if let Some(former) = former.filter(|former| Some(*former) != history) {
+        sometimes!("timeline is continued by another history");
+        site.histories[former].timelines.remove(&number);
+        site.histories[former].checkers.retain(|checker| !checker.name().starts_with("archive"));
+    }
+    history.into_iter().for_each(|it| _ = site.histories[it].timelines.insert(number));
+}
+
+/// The history that has last written to the timeline of this object.
+fn owner(site: &Site, name: &str) -> Option<usize> {
+    let owns = |history: &HistoryCheckers| timeline_of(name).is_some_and(|it| history.timelines.contains(&it));
+    if site.is_operated() { site.histories.iter().position(owns) } else { Some(0) }
+}
+
+fn timeline_of(name: &str) -> Option<u64> {
+    name.split('/').find_map(|part| part.parse().ok())
 }

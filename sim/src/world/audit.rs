@@ -82,7 +82,7 @@ pub(super) fn is_due(site: &Site, id: u64) -> bool {
 }
 
 fn has_all_checkers(site: &Site) -> bool {
-    site.knobs.named_checkers_only == 0 && site.knobs.client_checkers_only == 0
+    site.knobs.named_checkers_only + site.knobs.client_checkers_only == 0 && !site.is_operated()
 }
 
 fn is_at_rest(member: &mut SimMember, may_keep_snapshot: bool) -> Audit {

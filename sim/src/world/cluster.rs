@@ -13,10 +13,7 @@ use lockstep_core::member::membership::{Membership, reconfigure, replica};
 use lockstep_core::member::repair::Part;
 
 use super::Simulation;
-use super::site::Failure;
 use super::state::cluster::{Config, Open};
-use crate::check::Seen;
-use crate::facts::Fact;
 use crate::fault::change::{self, Change};
 use crate::limits::{Circumstance, NEEDS_OPERATOR};
 use crate::machine::Place;
@@ -49,9 +46,7 @@ impl Simulation {
                 return None;
             }
         };
-        if let reconfigure::Change::Remove { id } = request {
-            self.site.tell(by, Fact::RemovalProposed(*id));
-        }
+
         self.site.cluster.open.push(Open { id, change, index: None });
         self.site.cluster.asked.insert((by, id), change);
         Some(id)
@@ -71,8 +66,7 @@ impl Simulation {
     }
 
     /// A member reports the membership as of `index`.
-    pub(super) fn members_shown(&mut self, id: u64, index: u64, membership: &Arc<Membership>) -> Result<(), Failure> {
-        self.site.show(&Seen::Members { member: id, index, membership })?;
+    pub(super) fn members_shown(&mut self, id: u64, index: u64, membership: &Arc<Membership>) {
         self.site.machine(id).unaudited_members = Some((index, membership.clone()));
         self.site.wiped.members_shown(index, membership);
         let newest = self.site.cluster.newest();
@@ -81,7 +75,7 @@ impl Simulation {
         // An initial member first reports an empty membership, because it has not applied the bootstrap entries
         // yet.
         if index <= newest.index || voters.is_empty() || (&voters, &learners) == (&newest.voters, &newest.learners) {
-            return Ok(());
+            return;
         }
         let coming: Vec<u64> = voters.union(&learners).copied().collect();
         self.site.cluster.history.push(Config { index, voters, learners });
@@ -97,7 +91,6 @@ impl Simulation {
                 self.site.start_after(id, JOIN_US);
             }
         }
-        Ok(())
     }
 
     /// Stops removed members that do not know of their removal, and members that cannot rejoin, as an operator

@@ -289,14 +289,21 @@ pub(crate) const SUBJECTS: &[Subject] = &[
     OPERATORS,
 ];
 
-/// Runs of the [fleet](super::fleet), which has plots of its own. They take the seeds that end in 0.
+/// Runs of the [fleet](super::fleet), which draws incidents of its own. They take the seeds that end in 0.
 pub(crate) const OPERATORS: Subject = Subject {
     name: "operators",
     weight: 0,
     faults: &["operator"],
-    work: "registers",
+    work: "registers deletes bank compaction watch lease lock election",
     quiet_ms: 0,
     knobs: &[
+        ("clients", &[2, 3]),
+        ("think_most_ms", &[300, 800]),
+        ("users", &[0, 0, 1]),
+        ("api_server", &[0, 10]),
+        ("data_check_ms", &[3_000, 3_600_000]),
+        ("archive_ms", &[0, 0, 500]),
+        ("archive_snapshot_ms", &[5_000, 30_000]),
         ("auto_rejoin", &[0, 1, 1, 1]),
         ("auto_repair", &[0, 1, 1, 1]),
         ("strict_reconfig", &[0, 1]),

@@ -171,6 +171,8 @@ pub(super) enum ArchiveStep {
 /// A request reaches the bucket. Without a `lane`, nobody gets its answer.
 pub(super) struct BucketArrival {
     pub member: u64,
+    /// That of the process which has sent it.
+    pub history: Option<usize>,
     pub boot: u64,
     pub lane: Option<Lane>,
     pub request: Request,

@@ -47,7 +47,10 @@ impl Simulation {
     pub(super) fn reach(&mut self, at: u64, step: Startup) -> Option<()> {
         let (peering, member) = self.site.running_mut(at)?;
         (peering.is_published, peering.serves) = (true, matches!(step, Startup::Serves));
-        let (Startup::Published, history) = (step, member.membership()?.history()) else { return None };
+        let (Startup::Published, history) = (step, member.membership()?.history()) else {
+            self.observe(at, Deed::Serves);
+            return None;
+        };
         self.site.say(&format!("{at:x} has published itself in history {history}"));
         self.observe(at, Deed::Publishes);
         self.tell_guard(at, Input::Published)

@@ -5,6 +5,7 @@
 
 use super::site::{Failure, Site};
 use super::state::monitor::Monitor;
+use super::state::naming::Naming;
 use crate::check::Seen;
 use crate::fault::Fault;
 use crate::health::{Condition, Health, LinkState};
@@ -48,8 +49,18 @@ pub(super) fn show_health(site: &mut Site) -> Result<(), Failure> {
             }
         }
     }
+    for history in 0..site.histories.len() {
+        let own = of_history(site, history, &health);
+        if own != site.histories[history].health {
+            if site.is_operated() {
+                site.show_to(history, &Seen::Health(&own))?
+            } else {
+                site.show(&Seen::Health(&own))?
+            }
+            site.histories[history].health = own;
+        }
+    }
     if health != site.monitor.shown {
-        site.show(&Seen::Health(&health))?;
         site.monitor.shown = health;
         site.monitor.changed_us = site.now_us;
     }
@@ -69,6 +80,19 @@ pub(super) fn settled(site: &Site, elections: u64) -> Option<&Health> {
         && shown.links.values().all(|state| *state == LinkState::Cut);
     let is_old = site.now_us > changed_us + elections * site.knobs.election_ms * 1_000;
     (is_punctual && is_old && *leaders == site.leaders()).then_some(shown)
+}
+
+/// The health of the machines, by the IDs of a history. A member that does not serve it is faulty.
+fn of_history(site: &Site, history: usize, health: &Health) -> Health {
+    let Naming::Flags { homes, .. } = &site.naming else { return health.clone() };
+    let id_at = |at: u64| site.judged_as.get(&at).filter(|it| it.history == history).map(|it| it.member);
+    let condition = |id: u64, at: u64| match id_at(at) == Some(id) && site.accepts_clients(at) {
+        true => health.of(at),
+        false => Condition::Faulty,
+    };
+    let members = homes.iter().map(|(id, at)| (*id, condition(*id, *at))).filter(|it| it.1 != Condition::Healthy);
+    let links = health.links.iter().filter_map(|((from, to), state)| Some(((id_at(*from)?, id_at(*to)?), *state)));
+    Health { members: members.collect(), links: links.collect() }
 }
 
 fn condition(site: &Site, id: u64) -> Condition {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use tonic::Code;
 
 use super::clients::Clients;
 use super::events::What;
@@ -78,12 +79,13 @@ impl KeepAlives {
             return Ok(());
         };
         let serves = |&id: &u64| site.machines[&id].client_cuts == 0 && site.is_up(id) && !site.is_out(id);
+        let serves = |id: &u64| serves(id) && (!site.is_operated() || site.endpoints().contains(id));
         let Some(member) = site.ids().into_iter().filter(serves).min_by_key(|id| (*id < kept.member, *id)) else {
             site.after(kept.every_us, 0, 0, What::Renew { lease, turn });
             return Ok(());
         };
         kept.member = member;
-        let caller = clients.caller_as_root(kept.client);
+        let caller = clients.caller(kept.client);
         self.renew(site, &caller, lease, member)
     }
 
@@ -92,8 +94,9 @@ impl KeepAlives {
         let number = self.sent;
         site.trace.line(site.now_us, format_args!("keep-alive {number} of lease {lease} at {member:x}"));
         site.show_clocks()?;
-        site.show(&Seen::Renews { number, lease })?;
+        site.show_from(member, &Seen::Renews { number, lease })?;
         site.show(&Seen::RenewsAt { number, lease, member })?;
+        site.tell(member, Fact::RenewsAs { number, lease, user: caller.certificate.as_deref().unwrap_or_default() });
         let is_idle = |stream: &Stream| stream.lease == lease && stream.open.is_none();
         self.close(site, |_, stream| is_idle(stream) && stream.member != member);
         let stream = self.streams.iter().find(|(_, stream)| is_idle(stream)).map_or(number, |(stream, _)| *stream);
@@ -119,6 +122,8 @@ impl KeepAlives {
         let Told::Messages(answers) = told else {
             if let (Told::End(status), Some((number, _))) = (told, known.open) {
                 site.tell(known.member, Fact::RenewalFails { number, why: status.message() });
+                // The client of a user who lacks the right gives up.
+                self.kept.retain(|lease, _| *lease != known.lease || status.code() != Code::PermissionDenied);
             }
             self.close(site, |number, _| number == stream);
             return Ok(());
@@ -128,7 +133,7 @@ impl KeepAlives {
         let ttl_s = grpc::decode::<LeaseKeepAliveResponse>(answers[0].clone()).ttl;
         site.at_server(member, |server| server.read_on(Origin::KeepAliveStream(stream)));
         site.trace.line(site.now_us, format_args!("keep-alive {number} of lease {lease}: {ttl_s} s"));
-        site.show(&Seen::Renewed { number, lease, ttl_s })?;
+        site.show_from(member, &Seen::Renewed { number, lease, ttl_s })?;
         if ttl_s > 0 {
             site.counted.acknowledged += 1;
             self.next_turn(site, lease, |kept, now_us| (sent_us + kept.every_us).max(now_us + 1));

@@ -89,7 +89,7 @@ impl LockCalls {
         number: u64,
         answer: Result<Bytes, &str>,
     ) -> Result<(), Failure> {
-        let Some(LockCall { client, ask, mut create_revision, .. }) = self.0.remove(&number) else { return Ok(()) };
+        let Some(LockCall { client, ask, member, mut create_revision }) = self.0.remove(&number) else { return Ok(()) };
         let revision = answer.map(|message| {
             if !ask.is_election() {
                 return revision_of(&grpc::decode::<LockResponse>(message).header);
@@ -107,6 +107,6 @@ impl LockCalls {
         let Ok(revision) = revision else { return Ok(()) };
         site.counted.acknowledged += 1;
         clients.entered(&ask, create_revision);
-        site.show(&Seen::Won { number, ask: &ask, revision, create_revision })
+        site.show_from(member, &Seen::Won { number, ask: &ask, revision, create_revision })
     }
 }

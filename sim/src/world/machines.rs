@@ -59,6 +59,7 @@ impl Simulation {
                 effects.into_iter().for_each(|effect| drop(self.carry_out(id, effect)));
                 self.dial_peers(id);
                 self.observe(id, Deed::Ticks);
+                self.ask_locally(id);
                 self.remove_surplus(id);
                 Vec::new()
             }
@@ -229,9 +230,10 @@ impl Simulation {
                 let voters = machine.member.voters();
                 if let Some(status) = machine.member.status() {
                     if led || status.role == Role::Leader {
-                        self.site.show(&Seen::Clocks(&[(id, now)]))?;
+                        self.site.show(&Seen::Clocks(&[(status.id, now)]))?;
                     }
-                    self.site.show(&Seen::Stepped { status: &status, voters: &voters })?;
+                    self.observe(id, Deed::Steps(status));
+                    self.site.show_from(id, &Seen::Stepped { status: &status, voters: &voters })?;
                     drawing::draw_role(&mut self.site, id, status);
                 }
                 events

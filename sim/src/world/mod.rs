@@ -20,8 +20,8 @@
 //! lines of a [`Scenario`]; a run from a scenario is determined by its text. What members and clients do is shown
 //! to all checkers, as a [`Seen`].
 //!
-//! All runs have the same machines: `start`, `peers`, `guard`, `repair` and `process` are their life. In a run with the
-//! fault `operator`, the `fleet` takes the place of clients, phases and checkers, and IDs come from flags.
+//! All runs have the same machines: `start`, `peers`, `guard`, `repair` and `process` are their life. A run with the
+//! fault `operator` has the `fleet` in place of phases, checkers for each history, and IDs from flags.
 //!
 //! The files form no circle. From the bottom: `events` and `state`; the `site` and the questions to it; the clients and
 //! the fleet's checker; `process`; what a running member does, up to its `outputs`; `start`; repairs; and what
@@ -91,6 +91,7 @@ use self::repair::Repairs;
 use self::schedule::FaultSchedule;
 use self::site::{Counted, Failure, Phase, Site};
 use self::state::cluster::Cluster;
+use self::state::history::HistoryCheckers;
 use self::state::monitor::Monitor;
 use self::state::naming::Naming;
 use self::state::stalls::Stalls;
@@ -179,8 +180,7 @@ pub(crate) struct Simulation {
     times: Times,
     backup: salvage::Backup,
     fleet: Option<Fleet>,
-    /// The newest revision that was shown to the checkers.
-    made: i64,
+
     schedule: FaultSchedule,
     traps: Traps,
     record: Vec<scenario::Event>,
@@ -194,9 +194,10 @@ pub(crate) struct Simulation {
 impl Simulation {
     pub(crate) fn new(script: Script, options: Options, plugins: Plugins) -> Simulation {
         let mut acts = Vec::new();
-        let (seed, knobs, scenario) = match script {
+        let (seed, mut knobs, scenario) = match script {
             Script::Seed { seed, mut knobs } if knobs.faults.contains(fault::operator::KIND.name) => {
-                acts = fleet::plots::draw(seed, &mut knobs);
+                knobs.go_clients = (1..=knobs.clients).step_by(2).collect();
+                acts = fleet::incidents::draw(seed, &mut knobs);
                 acts.retain(
                     |act| !matches!(&act.what, scenario::What::Fault(it) if options.without.contains(it.kind())),
                 );
@@ -227,18 +228,17 @@ impl Simulation {
             None => (Expect::Pass, Vec::new(), acts),
         };
         let is_operated = scenario::has_operator(&knobs, &lines);
+        // A new history cannot show its checkers the tenants, logins and v2 keys that it begins with.
+        (knobs.api, knobs.v2) = if is_operated { (0, 0) } else { (knobs.api, knobs.v2) };
         let harm = Harm { store: is_operated, log: is_operated };
         let machine = |id| (id, Machine { is_operated, harm, ..Machine::new(id, &knobs, &dice) });
         let machines = (1..=knobs.machines()).map(machine).collect();
         // The marks and the mutation are thread-local. Marks of an earlier run on this thread are dropped.
         marks::take();
         Mutation::set(knobs.mutation);
-        let mut checkers = check::all(&loosest);
-        checkers.retain(|checker| loosest.archive_ms > 0 || !checker.name().starts_with("archive"));
-        if let Some(mutation) = knobs.mutation.filter(|_| knobs.named_checkers_only > 0) {
-            checkers.retain(|checker| mutation.checkers().contains(&checker.name()));
-        }
+        let mut checkers = check::of_run(&loosest);
         checkers.extend(plugins.checkers);
+        let histories = if is_operated { Vec::new() } else { vec![HistoryCheckers::new(checkers, false)] };
         let needs_guards = |line: &scenario::Event| {
             let example = line.what.step().and_then(director::Step::example);
             let kinds = [wipe::KIND.name, fault::change::REPLICA.name];
@@ -273,7 +273,8 @@ impl Simulation {
             network: if seed.is_some() || is_redrawn { Network::new() } else { Network::for_replay(knobs.replay_seed) },
             stalls: Stalls::default(),
             monitor: Monitor::default(),
-            checkers,
+            histories,
+            judged_as: BTreeMap::new(),
             verdict: None,
             limits: Met::default(),
             counted: Counted::default(),
@@ -292,7 +293,11 @@ impl Simulation {
             expect,
             head,
             dice,
-            clients: Clients::new(&site.knobs, seed, plugins.kinds.workloads),
+            clients: Clients::new(
+                &site.knobs,
+                is_operated.then(|| site.knobs.scenario_seed()).or(seed),
+                plugins.kinds.workloads,
+            ),
             watches: Watches::default(),
             v2_watches: V2Watches::default(),
             keep_alives: KeepAlives::default(),
@@ -302,7 +307,7 @@ impl Simulation {
             times: Times::default(),
             backup: salvage::Backup::default(),
             fleet: is_operated.then(|| Fleet::new(&site)),
-            made: 1,
+
             schedule: FaultSchedule::new(seed),
             traps: Traps::default(),
             record: Vec::new(),
@@ -339,9 +344,7 @@ impl Simulation {
         let member = happening.member;
         self.guarded(|world| {
             world.happen(happening)?;
-            if let Some(fleet) = &mut world.fleet {
-                return fleet.verdict(&mut world.site);
-            }
+            world.judge_fleet()?;
             audit::power_cut(&world.site, member)?;
             world.backup.take(&world.site, member);
             health::show_health(&mut world.site)
@@ -412,9 +415,18 @@ impl Simulation {
     }
 
     fn begin(&mut self, lines: Vec<scenario::Event>) {
+        if self.site.knobs.restored_puts > 0 && !self.site.is_operated() {
+            self.guarded(|world| restored::restore(&mut world.site));
+        }
+        for id in 1..=self.site.knobs.members {
+            self.site.after(0, id, 0, What::Start);
+        }
         match self.fleet {
-            Some(_) => (1..=self.site.knobs.members).for_each(|id| self.site.after(0, id, 0, What::Start)),
-            None => self.begin_cluster(),
+            Some(_) => {
+                self.guarded(|world| world.archives.show_bucket(&mut world.site));
+                (1..=self.site.knobs.clients).for_each(|client| self.clients.think(&mut self.site, client));
+            }
+            None => self.begin_phases(),
         }
         for line in lines {
             let what = match line.what {
@@ -425,13 +437,7 @@ impl Simulation {
         }
     }
 
-    fn begin_cluster(&mut self) {
-        if self.site.knobs.restored_puts > 0 {
-            self.guarded(|world| restored::restore(&mut world.site));
-        }
-        for id in 1..=self.site.knobs.members {
-            self.site.after(0, id, 0, What::Start);
-        }
+    fn begin_phases(&mut self) {
         let core_us = self.site.knobs.safety_ms * 1_000;
         let rest_us = core_us + self.site.knobs.core_ms * 1_000;
         self.site.after(core_us, 0, 0, What::CoreBegins);
@@ -512,9 +518,8 @@ impl Simulation {
     }
 
     fn check_the_end(&mut self) -> Result<(), Failure> {
-        if let Some(fleet) = &mut self.fleet {
-            fleet.at(&mut self.site).check_the_end();
-            return fleet.verdict(&mut self.site);
+        if self.fleet.is_some() {
+            return self.end_histories();
         }
         self.times.ask(&mut self.site);
         self.site.show(&Seen::Within { member: 0, fact: &Fact::RestIsOver })?;

@@ -3,7 +3,7 @@
 
 use super::fleet::deeds::Deed;
 use super::process::OPERATOR_US;
-use super::site::Failure;
+use super::site::{Failure, Site};
 use super::{Simulation, audit, transport, v2};
 use crate::check::Seen;
 use crate::facts::Fact;
@@ -19,7 +19,7 @@ impl Simulation {
         let now_us = self.site.now_us;
         self.site.tell_facts(id);
         for event in events {
-            let Some(event) = self.pass_fleet(id, event) else { continue };
+            self.show_fleet(id, &event);
             match event {
                 Event::Send(message) => transport::send(&mut self.site, id, message),
                 Event::Persist(persist) => {
@@ -51,7 +51,7 @@ impl Simulation {
                 }
                 Event::ReadView { read, .. } => self.repairs.request_ended(&mut self.site, id, read, true),
                 Event::Published(view) => {
-                    self.made(&view)?;
+                    made(&mut self.site, id, &view)?;
                     self.times.publish(&self.site, id, &view);
                     audit::stored_members(&mut self.site, id, &view)?;
                     self.archives.archive_published(&mut self.site, id, &view);
@@ -72,8 +72,9 @@ impl Simulation {
                 }
                 Event::Members { index, membership } => {
                     self.members_changed(id, &membership);
+                    self.site.show(&Seen::Members { member: id, index, membership: &membership })?;
                     if !self.site.is_operated() {
-                        self.members_shown(id, index, &membership)?;
+                        self.members_shown(id, index, &membership);
                     }
                 }
                 Event::Applied { index } => {
@@ -107,7 +108,7 @@ impl Simulation {
                 }
                 Event::Died(reason) => {
                     let machine = self.site.machine(id);
-                    let cause = machine.member.cause.filter(|_| machine.may_fail());
+                    let cause = machine.member.cause.filter(|_| machine.may_fail() || machine.is_operated);
                     if cause.is_some_and(|cause| self.note_damage(id, cause, &reason)) {
                         self.site.start_after(id, OPERATOR_US);
                     }
@@ -118,36 +119,21 @@ impl Simulation {
         self.observe(id, Deed::HasWorked);
         Ok(())
     }
+}
 
-    /// Shows the checkers all revisions of this view that they have not seen yet.
-    fn made(&mut self, view: &View) -> Result<(), Failure> {
-        // Revisions below the compacted revision may be deleted already, and are skipped.
-        let from = (self.made + 1).max(view.compact_rev());
-        if view.rev() < from || self.site.is_operated() {
-            return Ok(());
-        }
-        let rows = match view.rows(Revision { main: from, sub: 0 }, usize::MAX) {
-            Ok(rows) => {
-                self.made = view.rev();
-                rows
-            }
-            Err(_) => {
-                let rows = rows_in_memory(view, from);
-                self.made = rows.last().map_or(self.made, |row| row.revision.main);
-                rows
-            }
-        };
-        let mut rows = rows.iter().filter_map(|row| row.decode().ok()).peekable();
-        while let Some(first) = rows.next() {
-            let revision = first.mod_revision;
-            let mut events = vec![first];
-            while let Some(kv) = rows.next_if(|kv| kv.mod_revision == revision) {
-                events.push(kv);
-            }
-            self.site.show(&Seen::Made { revision, events: &events })?;
-        }
-        Ok(())
+/// Shows the checkers of this machine all revisions of its view that they have not seen yet.
+fn made(site: &mut Site, at: u64, view: &View) -> Result<(), Failure> {
+    let Some(history) = site.history_of(at).filter(|it| !site.histories[*it].awaits_clients) else { return Ok(()) };
+    let made = &mut site.histories[history].made;
+    // Revisions below the compacted revision may be deleted already, and are skipped.
+    let from = (*made + 1).max(view.compact_rev());
+    if view.rev() < from {
+        return Ok(());
     }
+    let rows = view.rows(Revision { main: from, sub: 0 }, usize::MAX).inspect(|_| *made = view.rev());
+    let rows = rows.unwrap_or_else(|_| rows_in_memory(view, from));
+    *made = rows.last().map_or(0, |row| row.revision.main).max(*made);
+    site.show_rows(history, &Vec::from_iter(rows.iter().filter_map(|row| row.decode().ok())))
 }
 
 fn took(ok: bool) -> &'static str {

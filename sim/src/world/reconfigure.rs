@@ -26,6 +26,9 @@ impl Site {
         }
         self.say(&format!("{by:x} proposes {:?} {:x}", entry.r#type(), entry.node_id()));
         let request = self.machine(by).member.propose_conf_change(entry, expires).ok_or(EtcdError::Timeout)?;
+        if let Change::Remove { id } | Change::Vacate { id } = change {
+            self.tell(by, Fact::RemovalProposed(*id));
+        }
         self.wake(by);
         Ok(request)
     }

@@ -9,10 +9,16 @@
 use lockstep_core::member::membership::{DEFAULT_MAX_LEARNERS, replica};
 
 use super::site::{Failure, Site};
+use super::state::peering::Running;
 
 impl Site {
     /// The members that serve clients: voters and replicas.
     pub(super) fn endpoints(&self) -> Vec<u64> {
+        if self.is_operated() {
+            let has_role = |it: Running| it.is_replica() || !replica::lacks_vote(it.membership(), it.local.member_id);
+            let serves = |at: &u64| self.accepts_clients(*at) && self.running(*at).is_some_and(has_role);
+            return self.ids().into_iter().filter(serves).collect();
+        }
         self.members().into_iter().filter(|id| self.cluster.is_voter(*id) || self.has_replica_flag(*id)).collect()
     }
 

@@ -56,7 +56,7 @@ impl Simulation {
                 self.lock_calls.stepped(site, member, (task, number), &step)
             }
             Report::Reaches(step) => drop(self.reach(member, step)),
-            Report::JobNotes(_) if site.is_operated() => {}
+            Report::JobNotes(_) if site.history_of(member).is_none() => {}
             Report::GivesUp(why) if site.is_operated() => self.observe(member, Deed::Diverges(&why)),
             Report::JobNotes(note) => judge_job(site, member, &note)?,
             Report::GivesUp(why) => {

@@ -10,9 +10,11 @@ use lockstep_core::member::raft::Role;
 use lockstep_core::member::repair::Flags;
 use lockstep_core::member::repair::files::Files;
 use lockstep_core::ports::clock::Instant;
+use lockstep_proto::mvccpb::KeyValue;
 
 use super::events::{Class, Happening, What};
 use super::state::cluster::Cluster;
+use super::state::history::{HistoryCheckers, JudgedAs};
 use super::state::monitor::Monitor;
 use super::state::naming::Naming;
 use super::state::peering::Peering;
@@ -39,6 +41,8 @@ const COMPACT_PAUSE_US: u64 = 10_000;
 /// In the rest phase, clients send requests only during the first `1 / REST_PARTS` of the phase. Then the cluster
 /// becomes quiet.
 const REST_PARTS: u64 = 3;
+/// A run with an operator has no phases. Its clients rest for so long in the end.
+const OPERATED_REST_US: u64 = 1_500_000;
 
 pub(super) struct Site {
     pub knobs: Knobs,
@@ -61,7 +65,9 @@ pub(super) struct Site {
     pub network: Network,
     pub stalls: Stalls,
     pub monitor: Monitor,
-    pub checkers: Vec<Box<dyn Checker>>,
+    pub histories: Vec<HistoryCheckers>,
+    /// By machine.
+    pub judged_as: BTreeMap<u64, JudgedAs>,
     pub verdict: Option<Verdict>,
     pub limits: Met,
     pub counted: Counted,
@@ -125,6 +131,11 @@ impl Site {
         self.is_running(id) && self.machines[&id].place != Place::Wiped
     }
 
+    /// Whether clients get a connection to this member.
+    pub(super) fn accepts_clients(&self, id: u64) -> bool {
+        self.is_up(id) && !self.machines[&id].is_guarded && (!self.is_operated() || self.peerings[&id].serves)
+    }
+
     /// Whether this machine has a process, even if that is a wiped member.
     pub(super) fn is_running(&self, id: u64) -> bool {
         self.machines.get(&id).is_some_and(|machine| machine.member.is_up())
@@ -152,26 +163,65 @@ impl Site {
         }
     }
 
-    /// Shows an event to all checkers. They know only one history, so the fleet judges runs with an operator.
+    /// Shows an event to the checkers of its member's history. One without a member is shown to all.
     pub(super) fn show(&mut self, seen: &Seen) -> Result<(), Failure> {
-        if self.is_operated() || self.wiped.hides(seen) {
+        let at = if self.is_operated() { seen.clone().member_mut().map_or(0, |at| *at) } else { 0 };
+        self.show_from(at, seen)
+    }
+
+    /// Like [`Site::show`], for an event of the machine `at`, or of none if that is 0.
+    pub(super) fn show_from(&mut self, at: u64, seen: &Seen) -> Result<(), Failure> {
+        if !self.is_operated() {
+            if self.wiped.hides(seen) {
+                return Ok(());
+            }
+            self.wiped.see(seen);
+            self.director.see(self.now_us, seen);
+            return self.show_to(0, seen);
+        }
+        if at == 0 {
+            return (0..self.histories.len()).try_for_each(|history| self.show_to(history, seen));
+        }
+        let Some(JudgedAs { history, member }) = self.judged_as.get(&at).copied() else { return Ok(()) };
+        // Such a client gets no connection.
+        if matches!(seen, Seen::Asked { .. } | Seen::Answered { .. }) && self.histories[history].awaits_clients {
             return Ok(());
         }
-        self.wiped.see(seen);
-        self.director.see(self.now_us, seen);
+        let mut seen = seen.clone();
+        seen.member_mut().into_iter().for_each(|at| *at = member);
+        self.show_to(history, &seen)
+    }
+
+    /// The history whose checkers see this machine.
+    pub(super) fn history_of(&self, at: u64) -> Option<usize> {
+        let history = if self.is_operated() { self.judged_as.get(&at)?.history } else { 0 };
+        (!self.histories[history].checkers.is_empty()).then_some(history)
+    }
+
+    pub(super) fn show_to(&mut self, history: usize, seen: &Seen) -> Result<(), Failure> {
         let _inside = profiler::inside(Part::Checkers);
-        for checker in &mut self.checkers {
+        let HistoryCheckers { checkers, committed, .. } = &mut self.histories[history];
+        if let Seen::Committed { entries: [.., last], .. } = seen {
+            *committed = last.index().max(*committed);
+        }
+        for checker in checkers {
             let Err(Objection { place, story, undecided }) = checker.see(self.now_us, seen) else { continue };
             if undecided {
                 self.verdict.get_or_insert(Verdict::Unknown { checker: checker.name(), story });
             } else if !self.limits.excuses(place, checker.circumstances(), &[]) {
-                return Err(Failure { checker: checker.name(), place, story });
+                return Err(Failure { checker: checker.name(), place, story: self.naming.by_machines(story) });
             }
         }
         Ok(())
     }
 
-    /// Shows a fact to all checkers. An objection ends the run after the current event.
+    /// Shows these rows, a revision at a time.
+    pub(super) fn show_rows(&mut self, history: usize, rows: &[KeyValue]) -> Result<(), Failure> {
+        let mut revisions = rows.chunk_by(|one, other| one.mod_revision == other.mod_revision);
+        revisions.try_for_each(|events| self.show_to(history, &Seen::Made { revision: events[0].mod_revision, events }))
+    }
+
+    /// Shows a fact to the checkers. An objection ends the run after the current event.
     pub(super) fn tell(&mut self, member: u64, fact: Fact) {
         let shown = self.show(&Seen::Within { member, fact: &fact });
         self.note(shown);
@@ -213,13 +263,14 @@ impl Site {
     /// Whether clients have stopped sending requests, so that the cluster becomes quiet before the end.
     pub(super) fn clients_rest(&self) -> bool {
         let rest_us = self.knobs.rest_ms * 1_000;
-        self.now_us > self.end_us - rest_us + rest_us / REST_PARTS
+        self.now_us + if self.is_operated() { OPERATED_REST_US } else { rest_us - rest_us / REST_PARTS } > self.end_us
     }
 
     /// Whether the lease keepers and jobs of the members have stopped, which happens some time after the clients have
     /// stopped. Otherwise the keepers could propose lease checkpoints until the end of the run.
     pub(super) fn keepers_rest(&self) -> bool {
-        !self.is_operated() && self.now_us > self.end_us - self.knobs.rest_ms * 1_000 / (2 * REST_PARTS)
+        let rest_us = self.knobs.rest_ms * 1_000 / (2 * REST_PARTS);
+        self.now_us + if self.is_operated() { OPERATED_REST_US / 2 } else { rest_us } > self.end_us
     }
 
     pub(super) fn background_pause_us(&self) -> u64 {
@@ -268,7 +319,7 @@ impl Site {
     /// Shows the readings of all clocks to the checkers.
     pub(super) fn show_clocks(&mut self) -> Result<(), Failure> {
         let now_us = self.now_us;
-        let clocks: Vec<_> = self.machines.iter().map(|(id, machine)| (*id, machine.clock.now(now_us))).collect();
+        let clocks: Vec<_> = self.machines.iter().map(|(at, it)| (self.id_at(*at), it.clock.now(now_us))).collect();
         self.show(&Seen::Clocks(&clocks))
     }
 

@@ -192,24 +192,21 @@ impl Simulation {
         }
         let line = self.site.trace.line(now_us, format_args!("{at:x} starts, life {boot}"));
         drawing::draw_life(&mut self.site, at, line);
-        if !self.site.is_operated() {
-            let member = &self.site.machines[&at].member;
-            let log = match member.log_entries() {
-                Ok(log) => log,
-                Err(why) => {
-                    return self.exit(at, &format!("cannot read its log back: {why}"), Some("a log is unreadable"));
-                }
-            };
-            let (view, hard_state) = (member.view().expect("it runs"), member.log_hard_state().unwrap_or_default());
-            let first = member.log_first();
-            self.site.machine(at).stored = view.applied_index();
-            self.site.tell_facts(at);
-            self.site.show(&Seen::Booted { member: at, first, log: &log, hard_state, view: &view })?;
-            v2::show_v2_tree(&mut self.site, at)?;
-            self.times.boot(&self.site, at);
-            self.site.tell(at, Fact::Quota(self.site.machines[&at].member.setup().quota_bytes));
-            self.archives.start_archiver(&mut self.site, at);
-        }
+        let member = &self.site.machines[&at].member;
+        let log = match member.log_entries() {
+            Ok(log) => log,
+            Err(why) => return self.exit(at, &format!("cannot read its log back: {why}"), Some("a log is unreadable")),
+        };
+        let (view, hard_state) = (member.view().expect("it runs"), member.log_hard_state().unwrap_or_default());
+        let first = member.log_first();
+        self.site.machine(at).stored = view.applied_index();
+
+        self.site.tell_facts(at);
+        self.site.show(&Seen::Booted { member: at, first, log: &log, hard_state, view: &view })?;
+        v2::show_v2_tree(&mut self.site, at)?;
+        self.times.boot(&self.site, at);
+        self.site.tell(at, Fact::Quota(self.site.machines[&at].member.setup().quota_bytes));
+        self.archives.start_archiver(&mut self.site, at);
         self.start_chores(at);
         self.happened(at, events)?;
         let point = Point::FirstTick { member: at, boot };

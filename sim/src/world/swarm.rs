@@ -191,7 +191,7 @@ impl Knobs {
         if seed.is_multiple_of(9) { Random::new(seed.rotate_left(16), Purpose::Knobs).between(1, 2) } else { 0 }
     }
 
-    /// The plots of the fleet add their own replicas.
+    /// The incidents of the fleet add their own replicas.
     pub(crate) fn add_replicas(&mut self, count: u64) {
         if count == 0 || self.faults.contains(fault::operator::KIND.name) {
             return;

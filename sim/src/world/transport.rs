@@ -37,7 +37,7 @@ pub(super) fn send(site: &mut Site, at: u64, mut message: Box<Message>) {
     let Sending { is_lost, is_noticed } = if member.via(peer).is_some() {
         let hop = member.address((*message).clone());
         site.tell(at, Fact::Detour(peer));
-        let shown = site.show(&Seen::Sent { message: &message, in_time: false });
+        let shown = site.show_from(at, &Seen::Sent { message: &message, in_time: false });
         site.note(shown);
         send_hop(site, at, &hop)
     } else {
@@ -59,8 +59,8 @@ pub(super) fn send(site: &mut Site, at: u64, mut message: Box<Message>) {
 }
 
 /// Sends a message or an envelope over one link.
-pub(super) fn send_hop(site: &mut Site, at: u64, message: &Message) -> Sending {
-    let Some(message) = &site.on_wire(at, message) else { return Sending { is_lost: true, is_noticed: true } };
+pub(super) fn send_hop(site: &mut Site, at: u64, sent: &Message) -> Sending {
+    let Some(message) = &site.on_wire(at, sent) else { return Sending { is_lost: true, is_noticed: true } };
     let (now_us, link) = (site.now_us, (message.from(), message.to()));
     let is_envelope = Envelope::read(message).is_some();
     // No stream takes an envelope to a member that is down or does not relay.
@@ -74,7 +74,7 @@ pub(super) fn send_hop(site: &mut Site, at: u64, message: &Message) -> Sending {
     if !is_envelope {
         let usual = Arrival { after_us: site.knobs.delay_us, outlives: false };
         let in_time = matches!(&fate, Fate::Arrives(arrivals) if *arrivals == [usual]);
-        let shown = site.show(&Seen::Sent { message, in_time });
+        let shown = site.show_from(at, &Seen::Sent { message: sent, in_time });
         site.note(shown);
     }
     let (copies, noticed) = match fate {

@@ -68,6 +68,8 @@ struct Watcher {
     stream: Option<u64>,
     /// The member of the watcher's last stream.
     member: u64,
+    /// The history whose checkers know the watcher.
+    history: Option<usize>,
     /// The member has canceled the watcher because of a compaction. The client will resume the watcher from the
     /// compacted revision.
     is_overtaken: bool,
@@ -79,6 +81,11 @@ struct Watcher {
 }
 
 impl Watches {
+    /// `None` if there is no such watcher.
+    pub(super) fn has_stream(&self, watcher: u64) -> Option<bool> {
+        Some(self.watchers.get(&watcher)?.stream.is_some())
+    }
+
     /// Sends a request on a watch stream; the answer arrives on the stream.
     pub(super) fn ask_watch(
         &mut self,
@@ -159,6 +166,11 @@ impl Watches {
     fn create_on(&mut self, site: &mut Site, stream: u64, name: u64) -> Result<(), Failure> {
         let Some(watcher) = self.watchers.get_mut(&name) else { return Ok(()) };
         let known = self.streams.get_mut(&stream).expect("it was just found");
+        let history = site.history_of(known.member);
+        if let Some(former) = std::mem::replace(&mut watcher.history, history).filter(|former| Some(*former) != history)
+        {
+            site.show_to(former, &Seen::Watch { watcher: name, member: 0, event: WatchEvent::Canceled })?;
+        }
         known.creating.push_back(name);
         known.watchers.insert(name);
         known.slow_us = known.slow_us.max(watcher.slow_us);
@@ -239,7 +251,7 @@ impl Watches {
         names.retain(|name| self.watchers.get(name).is_some_and(|watcher| watcher.stream.is_none()));
         let Some(first) = names.first() else { return Ok(()) };
         let Watcher { client, member: former, .. } = self.watchers[first];
-        let serves = |id: &u64| site.is_up(*id) && !site.machines[id].is_guarded && site.machines[id].client_cuts == 0;
+        let serves = |id: &u64| site.accepts_clients(*id) && site.machines[id].client_cuts == 0;
         if let Some(member) = site.endpoints().into_iter().filter(serves).min_by_key(|id| (*id <= former, *id)) {
             return self.resume(site, clients, (client, member), names);
         }
@@ -264,7 +276,7 @@ impl Watches {
         match EtcdError::from_message(error) {
             _ if is_denied(error) => sometimes!("watch stream ended because its user lost a right"),
             Some(EtcdError::NotSupportedForLearner)
-                if machine.member.membership().is_some_and(|it| replica::lacks_vote(it, member)) => {}
+                if machine.member.membership().is_some_and(|it| replica::lacks_vote(it, site.id_at(member))) => {}
             Some(_) if slow_us > 0 => {}
             Some(_) => {
                 // A stream that is refused at once was never open.
@@ -351,8 +363,9 @@ impl Watches {
 
     /// From now on clients read responses as soon as they arrive. Responses that have arrived already are read now.
     pub(super) fn readers_hurry(&mut self, site: &mut Site) {
-        self.all_are_quick = true;
-        self.streams.keys().for_each(|stream| self.read_on(site, *stream));
+        if !std::mem::replace(&mut self.all_are_quick, true) {
+            self.streams.keys().for_each(|stream| self.read_on(site, *stream));
+        }
     }
 
     fn received(

@@ -52,6 +52,11 @@ impl Leases {
             {
                 self.leases.entry(*lease).or_insert_with(|| Lease { renewed_us: now_us, ..Lease::default() });
             }
+            Seen::Begins { contents, .. } => {
+                let lease =
+                    |ttl_s: i64| Lease { ttl_us: ttl_s as u64 * 1_000_000, touched_us: now_us, ..Lease::default() };
+                self.leases = contents.leases.iter().map(|(id, ttl_s)| (*id, lease(*ttl_s))).collect();
+            }
             Seen::Asked { operation: Operation::Lease(LeaseOp::Revoke { lease }), .. } => {
                 self.leases.remove(lease);
                 self.ended.insert(*lease);

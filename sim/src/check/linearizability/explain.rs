@@ -14,6 +14,7 @@
 
 use std::collections::BTreeSet;
 
+use super::model::Aside;
 use super::model::{Case, Problem, What, Whole};
 use super::search::{Verdict, search};
 use super::{Hold, Record, Versions, cases, is_read};
@@ -29,8 +30,8 @@ const SHARE: u64 = 40;
 const NAMED: usize = 6;
 
 /// Explains why there is no valid order. `failed` contains the groups of keys whose operations cannot be ordered.
-/// `aside` contains the revisions that changed only keys that other checkers judge.
-pub(super) fn explain(records: &[Record], aside: &BTreeSet<i64>, failed: &[Vec<&str>], budget: u64) -> Objection {
+
+pub(super) fn explain(records: &[Record], aside: &Aside, failed: &[Vec<&str>], budget: u64) -> Objection {
     let mut why = Why {
         records,
         aside,
@@ -112,7 +113,7 @@ pub(super) fn names(records: &[Record], which: &[usize]) -> String {
 
 struct Why<'a> {
     records: &'a [Record],
-    aside: &'a BTreeSet<i64>,
+    aside: &'a Aside,
     keys: &'a [&'a str],
     versions: Versions,
     /// Whether searches leave out the unanswered writes that no operation can have read: see [`Problem::lean`].

@@ -28,8 +28,8 @@
 //! The budget of a search is a number of steps. When the budget is exhausted, the objection is `undecided`: the run
 //! has neither passed nor failed.
 //!
-//! Keys that `call` or `swap` has put are left out as well. `model`, `watches` and `locks` check the omitted keys by
-//! revision.
+//! Keys that `call` or `swap` has put are left out as well, and those of a former history. `model`, `watches` and
+//! `locks` check the omitted keys by revision.
 
 mod explain;
 mod model;
@@ -40,6 +40,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use self::model::Aside;
 use super::{Checker, Objection, Seen, writes};
 use crate::history::{Operation, Outcome};
 use crate::{ops, restored};
@@ -63,7 +64,7 @@ pub struct Linearizability {
     values: BTreeMap<String, BTreeMap<String, Known>>,
     /// Revisions that changed only keys that other checkers judge: the keys of leases and locks, and the keys of a
     /// restored snapshot.
-    aside: BTreeSet<i64>,
+    aside: Aside,
     /// The keys that each other revision has changed.
     made: Vec<(i64, Vec<Bytes>)>,
     /// The keys that operations on leases, locks and users have put ([`writes::of_session`]).
@@ -116,7 +117,8 @@ impl Linearizability {
             highest: (FIRST_REVISION, None),
             revisions: BTreeMap::new(),
             values: BTreeMap::new(),
-            aside: BTreeSet::new(),
+            aside: Aside::default(),
+
             made: Vec::new(),
             session_keys: BTreeSet::new(),
             budget: steps,
@@ -258,7 +260,7 @@ impl Linearizability {
         let is_session = |key: &str| self.session_keys.contains(key);
         for (revision, keys) in &self.made {
             if keys.iter().all(|key| str::from_utf8(key).is_ok_and(is_session)) {
-                self.aside.insert(*revision);
+                self.aside.revisions.insert(*revision);
             }
         }
         for record in &mut self.records {
@@ -313,8 +315,8 @@ impl Linearizability {
             .map(|case| self.records[case.record].floor.0)
             .collect();
         floors.sort_unstable();
-        let untold = (FIRST_REVISION + 1..=self.highest.0)
-            .filter(|revision| !self.revisions.contains_key(revision) && !self.aside.contains(revision));
+        let untold = (self.aside.inherited.max(FIRST_REVISION) + 1..=self.highest.0)
+            .filter(|revision| !self.revisions.contains_key(revision) && !self.aside.revisions.contains(revision));
         for (nth, revision) in untold.enumerate() {
             if floors.get(nth).is_none_or(|floor| *floor >= revision) {
                 let told = cases.iter().filter(|case| case.footprint.revision >= revision);
@@ -343,13 +345,18 @@ impl Checker for Linearizability {
                 Ok(())
             }
             Seen::Answered { number, outcome, .. } => self.answer(now_us, *number, outcome),
+            Seen::Inherits(contents) => {
+                self.session_keys.extend(contents.rows.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()));
+                self.aside.inherited = contents.revision;
+                Ok(())
+            }
             Seen::Made { revision, events } => {
                 let is_session = |key: &[u8]| {
                     let unasked = [restored::PREFIX, super::fairness::FLOOD_PREFIX];
                     ops::KEYS.iter().chain(&unasked).any(|prefix| key.starts_with(prefix.as_bytes()))
                 };
                 if !events.is_empty() && events.iter().all(|kv| is_session(&kv.key)) {
-                    self.aside.insert(*revision);
+                    self.aside.revisions.insert(*revision);
                 } else if !events.is_empty() {
                     self.made.push((*revision, events.iter().map(|kv| Bytes::copy_from_slice(&kv.key)).collect()));
                 }

@@ -176,8 +176,7 @@ pub(super) struct Whole<'a> {
 }
 
 impl<'a> Whole<'a> {
-    /// `aside` contains the revisions of writes that are not in this history.
-    pub(super) fn new(cases: Vec<Case<'a>>, aside: &BTreeSet<i64>) -> Whole<'a> {
+    pub(super) fn new(cases: Vec<Case<'a>>, aside: &Aside) -> Whole<'a> {
         let (mut by_key, mut ranges, mut unranked) = (BTreeMap::<_, Vec<_>>::new(), Vec::new(), Vec::new());
         for (nth, Case { footprint, .. }) in cases.iter().enumerate() {
             footprint.keys().for_each(|key| by_key.entry(key).or_default().push(nth));
@@ -413,11 +412,20 @@ fn floors(cases: &[Case<'_>]) -> Vec<i64> {
 /// The revision of an empty store.
 pub(super) const FIRST_REVISION: i64 = 1;
 
-fn taken(cases: &[Case<'_>], aside: &BTreeSet<i64>) -> Vec<(i64, i64)> {
-    let writes = cases.iter().filter(|case| !case.footprint.wrote.is_empty());
-    let told: BTreeSet<i64> = writes.map(|case| case.footprint.revision).chain(aside.iter().copied()).collect();
-    let told: Vec<i64> = told.into_iter().filter(|revision| *revision != 0).collect();
-    told.chunk_by(|last, next| last + 1 == *next).map(|run| (run[0], run[run.len() - 1])).collect()
+/// The revisions whose writes are not among the operations.
+#[derive(Debug, Default)]
+pub(super) struct Aside {
+    /// All up to this one are those of a former history, or skipped.
+    pub inherited: i64,
+    pub revisions: BTreeSet<i64>,
+}
+
+fn taken(cases: &[Case<'_>], aside: &Aside) -> Vec<(i64, i64)> {
+    let writes = cases.iter().filter(|case| !case.footprint.wrote.is_empty()).map(|case| case.footprint.revision);
+    let told = BTreeSet::from_iter(writes.chain(aside.revisions.iter().copied()).chain([aside.inherited]));
+    let told = Vec::from_iter(told.range(aside.inherited.max(1)..).copied());
+    let first = |revision: i64| if revision == aside.inherited { FIRST_REVISION } else { revision };
+    told.chunk_by(|last, next| last + 1 == *next).map(|run| (first(run[0]), run[run.len() - 1])).collect()
 }
 
 fn values_seen<'a>(case: &Case<'a>) -> impl Iterator<Item = (&'a str, &'a str)> {

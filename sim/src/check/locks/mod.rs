@@ -25,7 +25,9 @@ use lockstep_core::sometimes;
 use lockstep_proto::mvccpb::KeyValue;
 
 use self::calls::Calls;
+use super::contents::skip_in;
 use super::{Checker, Objection, Seen, object, object_naming};
+use crate::facts::Fact;
 use crate::history::{Operation, Outcome};
 use crate::limits::Circumstance;
 use crate::ops::OpAnswer;
@@ -38,8 +40,7 @@ pub(crate) struct Locks {
     /// The requested fenced writes, by the name of the lock or election and the written value. Each has its
     /// operation number, and the contender's key that the write depends on.
     fenced: BTreeMap<(String, String), (u64, String)>,
-    /// The create revisions of keys as their clients know them, and as each open operation names them.
-    known: BTreeMap<String, i64>,
+    /// The create revision of its key, as each open operation names it.
     named: BTreeMap<u64, i64>,
     calls: Calls,
     last: i64,
@@ -92,8 +93,8 @@ impl Room {
 
 impl Locks {
     fn made(&mut self, revision: i64, events: &[KeyValue]) -> Result<(), Objection> {
-        self.is_blind |= revision > self.last + 1 && self.last > 0;
-        self.last = revision;
+        self.is_blind |= revision > self.last + 1 && self.last > 0 && skip_in(events).is_none();
+        self.last = self.last.max(revision);
         for kv in events {
             let key = String::from_utf8_lossy(&kv.key).into_owned();
             if let Some(room) = key.strip_prefix("guard/") {
@@ -110,8 +111,8 @@ impl Locks {
                     Some(contender) => contender.values.push((revision, value)),
                     None if kv.version == 0 => {}
                     None => {
-                        let values = vec![(revision, value)];
-                        room.contenders.push(Contender { key, from: revision, to: i64::MAX, lease: kv.lease, values });
+                        let (from, values) = (kv.create_revision, vec![(revision, value)]);
+                        room.contenders.push(Contender { key, from, to: i64::MAX, lease: kv.lease, values });
                     }
                 }
             }
@@ -239,13 +240,17 @@ impl Checker for Locks {
             self.calls.see(now_us, seen, &self.rooms, self.last)?;
         }
         match seen {
+            Seen::Inherits(contents) => {
+                self.last = contents.revision;
+                Ok(())
+            }
             Seen::Made { revision, events } => self.made(*revision, events),
-            Seen::Won { number, ask, revision, create_revision } => {
-                self.known.extend(ask.key().map(|key| (key, *create_revision)));
-                self.won(*number, ask, *revision, *create_revision)
+            Seen::Won { number, ask, revision, create_revision } => self.won(*number, ask, *revision, *create_revision),
+            Seen::Within { fact: Fact::NamesKey { number, create_revision }, .. } => {
+                self.named.insert(*number, *create_revision);
+                Ok(())
             }
             Seen::Asked { number, operation: Operation::Lock(ask), .. } => {
-                self.named.extend(ask.key().and_then(|key| Some((*number, *self.known.get(&key)?))));
                 if let (LockOp::Fenced { room, value, .. }, Some(key)) = (ask, ask.key()) {
                     self.fenced.insert((room.clone(), value.clone()), (*number, key));
                 }
@@ -256,12 +261,7 @@ impl Checker for Locks {
                 operation: Operation::Lock(ask),
                 outcome: Outcome::Answer { revision, answer },
                 ..
-            } => {
-                if let OpAnswer::Entered { create_revision } = answer {
-                    self.known.extend(ask.key().map(|key| (key, *create_revision)));
-                }
-                self.answered(*number, ask, *revision, answer)
-            }
+            } => self.answered(*number, ask, *revision, answer),
             _ => Ok(()),
         }
     }

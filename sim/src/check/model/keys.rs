@@ -2,6 +2,7 @@
 //! range. Nothing here uses the product's code.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 use lockstep_core::member::error::EtcdError;
@@ -13,6 +14,7 @@ use lockstep_proto::etcdserverpb::{self as pb, ResponseHeader};
 use lockstep_proto::mvccpb::KeyValue;
 
 use super::shape::contains;
+use crate::check::contents::{StoreContents, skip_in, skip_key};
 
 #[derive(Default)]
 pub(super) struct Keys {
@@ -22,6 +24,7 @@ pub(super) struct Keys {
     pub rows: BTreeMap<i64, Vec<KeyValue>>,
     /// The keys of each lease that exists.
     pub leases: BTreeMap<i64, BTreeSet<Bytes>>,
+    skipped: Vec<Range<i64>>,
 }
 
 /// A state of the keys.
@@ -40,6 +43,15 @@ pub(super) struct Writer<'a> {
 }
 
 impl Keys {
+    pub(super) fn of(contents: &StoreContents) -> Keys {
+        let mut keys =
+            Keys { leases: contents.leases.keys().map(|id| (*id, BTreeSet::new())).collect(), ..Keys::default() };
+        keys.skipped.extend(contents.rows.chunks(1).filter_map(skip_in));
+        let mut writer = Writer { keys: &mut keys, before: Moment::FIRST, has_written: false };
+        contents.rows.iter().for_each(|row| writer.write(row.clone()));
+        keys
+    }
+
     /// The rows of each key in a range, up to a revision.
     pub(super) fn histories(&self, key: &[u8], end: &[u8], revision: i64) -> impl Iterator<Item = &[KeyValue]> {
         let from = self.history.range(Bytes::copy_from_slice(key)..);
@@ -55,6 +67,9 @@ impl Keys {
     pub(super) fn range(&self, request: &pb::RangeRequest, now: Moment) -> Result<pb::RangeResponse, EtcdError> {
         let revision = if request.revision > 0 { request.revision } else { now.revision };
         now.reaches(revision)?;
+        if request.revision > 0 && self.skipped.iter().any(|skipped| skipped.contains(&revision)) {
+            return Err(EtcdError::Compacted);
+        }
         let mut kvs = self.live(&request.key, &request.range_end, revision);
         let count = kvs.len() as i64;
         let limit = if request.limit > 0 { request.limit as usize } else { kvs.len() };
@@ -176,6 +191,24 @@ impl Writer<'_> {
         Ok(pb::CompactionResponse { header: self.now().header() })
     }
 
+    /// Of several skips that were proposed at one revision, only the first counts.
+    pub(super) fn skip(&mut self, skip: &pb::RevisionSkip) {
+        if skip.at != self.before.revision {
+            return;
+        }
+        let (key, revision) = (Bytes::from(skip_key(&(skip.first..skip.to))), skip.to - 1);
+        self.write(KeyValue {
+            key: key.clone(),
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+            ..Default::default()
+        });
+        self.before.revision = revision;
+        self.delete_key(&key);
+        self.keys.skipped.push(skip.first..skip.to);
+    }
+
     /// All compares see the state before the request, also those of nested txns.
     fn branch<'t>(&self, txn: &'t pb::TxnRequest) -> (bool, Vec<&'t Request>) {
         let succeeded = txn.compare.iter().all(|compare| self.keys.holds(compare, self.before.revision));
@@ -221,7 +254,7 @@ impl Writer<'_> {
     }
 
     fn write(&mut self, row: KeyValue) {
-        let Keys { history, rows, leases } = &mut *self.keys;
+        let Keys { history, rows, leases, .. } = &mut *self.keys;
         let history = history.entry(row.key.clone()).or_default();
         if let Some(keys) = history.last().and_then(|old| leases.get_mut(&old.lease)) {
             keys.remove(&row.key);

@@ -14,6 +14,7 @@ use super::keys::{Keys, Moment, Writer};
 use super::logins::Logins;
 use super::shape;
 use super::tenants::Tenants;
+use crate::check::StoreContents;
 use crate::check::request_of;
 use crate::check::users::Users;
 use crate::knobs::Knobs;
@@ -24,8 +25,9 @@ pub(super) struct Log {
     pub logins: Logins,
     /// The answers that no member has given yet, by the ids of their requests.
     pub answers: BTreeMap<u64, Expected>,
-    /// By index.
+    /// By index, from `first` on.
     states: Vec<State>,
+    first: u64,
     /// The index of the entry that stands for restored data, and the number of puts in these.
     restored: (u64, u64),
 }
@@ -59,21 +61,29 @@ impl Log {
             logins: Logins::default(),
             answers: BTreeMap::new(),
             states: vec![State { id: 0, moment: Moment::FIRST, users, tenants, alarms }],
+            first: 0,
             restored: (boot::restored_at(knobs.members as usize).index, knobs.restored_puts),
         }
     }
 
-    /// `None` if that entry is not committed. The checkers of consensus object to a member that has applied it.
+    /// The history begins with these contents, after the entry `index`.
+    pub(super) fn begin(&mut self, index: u64, contents: &StoreContents) {
+        let moment = Moment { revision: contents.revision, compacted: contents.compacted };
+        self.states = vec![State { moment, users: Rc::new(contents.users.clone()), ..self.states.swap_remove(0) }];
+        (self.first, self.keys) = (index, Keys::of(contents));
+    }
+
+    /// `None` if that entry is not committed, or is older than the history.
     pub(super) fn at(&self, index: u64) -> Option<&State> {
-        self.states.get(index as usize)
+        self.states.get(index.checked_sub(self.first)? as usize)
     }
 
     pub(super) fn commit(&mut self, entry: &Entry) {
         let index = entry.index();
-        if index != self.states.len() as u64 {
+        if index != self.first + self.states.len() as u64 {
             return;
         }
-        let mut state = State { id: 0, ..self.states[index as usize - 1].clone() };
+        let mut state = State { id: 0, ..self.states[self.states.len() - 1].clone() };
         if index == self.restored.0 {
             restored::puts(self.restored.1).for_each(|put| _ = self.apply(index, &mut state, &put));
         }
@@ -134,6 +144,7 @@ impl Log {
             return Ok(Some(Response::Alarm(alarm(&mut state.alarms, request))));
         }
         let mut writer = Writer { keys: &mut self.keys, before: state.moment, has_written: false };
+        request.revision_skip.iter().for_each(|skip| writer.skip(skip));
         let result = on_keys(&mut writer, request);
         state.moment = writer.now();
         result

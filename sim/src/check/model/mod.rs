@@ -8,6 +8,8 @@
 //! * **Reads.** The answer is the model's at an index of its member. For a linearizable read, that has all that any
 //!   member had published when the read was sent. Only a compaction that has overtaken the read excuses it.
 //! * **Admission.** A call is refused without an entry if, and only if, the request or the member's state says so.
+//! * **Users.** A login needs the password that its user has at its entry, and a keep-alive the right to write all keys
+//!   of its lease.
 //! * **Memory.** Whenever a call arrives, the member's users, logins, tenants and meters are the model's.
 //! * **Damage.** Only a member whose disk was damaged may lose an answer.
 
@@ -29,6 +31,7 @@ use lockstep_core::member::tenants::Tenants;
 use lockstep_core::member::tenants::history::{self, Space};
 use lockstep_core::mvcc::read::{RangeOptions, Read};
 use lockstep_core::mvcc::{Bucket, View};
+use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::InternalRaftRequest;
 use lockstep_proto::raftpb::Entry;
 
@@ -36,8 +39,11 @@ use self::admission::Admission;
 use self::keys::Moment;
 use self::log::Log;
 use self::log::{Expected, State};
+use super::users::Access;
 use super::{Checker, Objection, PerMember, Seen, object};
+use crate::facts::Fact;
 use crate::facts::GateFact;
+use crate::grpc;
 use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
 use crate::member::{Memory, Paced, Weighed};
@@ -96,6 +102,10 @@ pub(super) struct Model {
     of: PerMember<Process>,
     /// The highest index that any member has published.
     published: u64,
+    /// For each keep-alive: its member, the index that this had when it was sent, its lease and its user.
+    renewals: BTreeMap<u64, (u64, u64, i64, String)>,
+    /// The rows up to this revision are shown late, and without those that are compacted.
+    inherited: i64,
     /// For each operation: [`Model::published`], and its member's index, when it was sent.
     sent: BTreeMap<u64, (u64, u64)>,
 }
@@ -120,7 +130,15 @@ struct Process {
 impl Model {
     pub(super) fn new(knobs: &Knobs) -> Model {
         let (log, has_quota) = (Log::new(knobs), knobs.quota_bytes > 0);
-        Model { log, has_quota, of: PerMember::default(), published: 0, sent: BTreeMap::new() }
+        Model {
+            log,
+            has_quota,
+            of: PerMember::default(),
+            published: 0,
+            inherited: 0,
+            renewals: BTreeMap::new(),
+            sent: BTreeMap::new(),
+        }
     }
 
     fn committed(&mut self, member: u64, entry: &Entry) {
@@ -244,6 +262,15 @@ impl Model {
             |place, what: String| object(place, format!("member {member}, from index {here} to {applied}: {what}"));
         let is_read = call.request.range.is_some() || call.request.txn.as_ref().is_some_and(is_readonly);
         let is_too_fast = self.of.of(member).too_fast.remove(&call.number);
+        if let Some(login) = &call.request.authenticate {
+            let fits = |state: &State| state.users.has_password(&login.name, grpc::password_in(call.request));
+            let entry = call.proposal.and_then(|id| self.log.at(self.log.answers.get(&id)?.index));
+            match call.result {
+                Err(EtcdError::AuthFailed) if !admission.states.iter().all(|state| fits(state)) => return Ok(()),
+                Ok(_) if !entry.is_none_or(fits) => return wrong("wrong password is accepted", login.name.clone()),
+                _ => {}
+            }
+        }
         match (call.proposal, call.result) {
             (None, Err(error)) if admission.allows(*error) => return Ok(()),
             (None, Err(error)) if !is_read => return wrong("wrong admission", format!("a call is refused: {error}")),
@@ -341,6 +368,24 @@ impl Model {
         }
     }
 
+    /// A user may renew a lease with the right to write all of its keys.
+    fn renewed(&mut self, number: u64, is_allowed: bool) -> Result<(), Objection> {
+        let Some((member, first, lease, user)) = self.renewals.remove(&number) else { return Ok(()) };
+        let may_renew = |state: &State| {
+            let keys = || self.log.keys.live(b"\0", b"\0", state.moment.revision).into_iter();
+            state.users.is_root(&user)
+                || keys().all(|kv| kv.lease != lease || state.users.may(&user, Access::Write, &kv.key))
+        };
+        // The apply machine may be ahead of the member's view.
+        let mut states = (first..).map_while(|index| self.log.at(index));
+        sometimes!(!is_allowed, "keep-alive refused for lack of a right");
+        if states.any(|state| may_renew(state) == is_allowed) {
+            return Ok(());
+        }
+        let place = if is_allowed { "keep-alive without a right" } else { "keep-alive refused in spite of a right" };
+        object(place, format!("member {member} answers keep-alive {number} of {user} for lease {lease}"))
+    }
+
     /// Judges the keys of a lease, which the leader knows.
     fn answered(
         &mut self,
@@ -377,6 +422,7 @@ impl Checker for Model {
     fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
             Seen::Committed { member, entries } => entries.iter().for_each(|entry| self.committed(*member, entry)),
+            Seen::Begins { index, contents, .. } => self.log.begin(*index, contents),
             Seen::Ended { member } => *self.of.of(*member) = Process::default(),
             Seen::Persist { member, persist } => {
                 if let Some(snapshot) = persist.snapshot {
@@ -388,7 +434,8 @@ impl Checker for Model {
                 }
             }
             Seen::Published { member, view } => self.published(*member, view)?,
-            Seen::Made { revision, events } => {
+            Seen::Inherits(contents) => self.inherited = contents.revision,
+            Seen::Made { revision, events } if *revision > self.inherited => {
                 let expected = self.log.keys.rows.remove(revision).unwrap_or_default();
                 same("wrong rows", || format!("revision {revision}"), events, &&expected[..])?;
             }
@@ -397,6 +444,16 @@ impl Checker for Model {
             }
             Seen::Answered { number, member, operation, outcome, .. } => {
                 self.answered(*number, *member, operation, outcome)?;
+            }
+            Seen::Within { member, fact: Fact::RenewsAs { number, lease, user } } => {
+                let first = self.of.of(*member).applied.unwrap_or_default();
+                self.renewals.insert(*number, (*member, first, *lease, (*user).to_owned()));
+            }
+            Seen::Renewed { number, .. } => self.renewed(*number, true)?,
+            Seen::Within { fact: Fact::RenewalFails { number, why }, .. }
+                if *why == EtcdError::PermissionDenied.message() =>
+            {
+                self.renewed(*number, false)?
             }
             Seen::Turn { member, turn } => self.turn(*member, **turn),
             Seen::Served { member, served } => self.served(*member, served)?,

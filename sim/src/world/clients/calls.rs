@@ -11,6 +11,7 @@ use tonic::{Code, Status};
 use super::{Clients, refused};
 use crate::check::{Answered, Seen, Served};
 use crate::choices::Point;
+use crate::facts::Fact;
 use crate::grpc;
 use crate::history::{Operation, Outcome};
 use crate::knobs::DAWDLE_MOST_US;
@@ -57,11 +58,6 @@ impl Clients {
         Caller { client, certificate, wants_leader: self.go.contains(&client), ..Caller::default() }
     }
 
-    /// The checker of leases does not know who may renew or revoke a lease, so `root` does.
-    pub(in crate::world) fn caller_as_root(&self, client: u64) -> Caller {
-        Caller { certificate: Some("root".to_owned()), ..self.caller(client) }
-    }
-
     pub(super) fn call(&mut self, site: &mut Site, client: u64) -> Result<(), Failure> {
         let pending = &self.pending[&client];
         let (mut caller, operation) = (self.caller(client), &pending.operation);
@@ -89,10 +85,17 @@ impl Clients {
             }
             _ => operation.request(),
         };
-        if let Operation::Lease(LeaseOp::Revoke { .. } | LeaseOp::Left { .. }) = operation {
-            caller = self.caller_as_root(client);
+        if let Operation::Lock(ask) = operation
+            && let Some(&create_revision) = ask.key().and_then(|key| self.entries.get(&key))
+        {
+            site.tell(pending.member, Fact::NamesKey { number: pending.number, create_revision });
         }
         let (path, message) = match (&request, operation) {
+            (Some(InternalRaftRequest { range: Some(range), .. }), _)
+                if caller.is_slow && client.is_multiple_of(2) && grpc::can_stream(range) =>
+            {
+                (grpc::RANGE_STREAM, range.encode_to_vec().into())
+            }
             (Some(request), _) => grpc::call(request),
             (None, Operation::Lease(ask)) => {
                 let question = LeaseTimeToLiveRequest { id: ask.lease(), keys: matches!(ask, LeaseOp::Keys { .. }) };

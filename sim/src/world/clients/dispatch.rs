@@ -12,7 +12,7 @@ use crate::world::{Simulation, drawing};
 impl Simulation {
     /// Draws the next operation of an idle client, or takes a failed one that is to be retried, and sends it.
     pub(in crate::world) fn ask(&mut self, client: u64) -> Result<(), Failure> {
-        if self.site.clients_rest() {
+        if self.site.clients_rest() || self.clients.works.iter().all(|(_, weight, _)| *weight == 0) {
             return Ok(());
         }
         let among: Vec<u64> = self.site.endpoints().into_iter().filter(|id| !self.site.is_out(*id)).collect();
@@ -65,7 +65,8 @@ impl Simulation {
         retries: u64,
     ) -> Result<(), Failure> {
         let what = scenario::What::Client { client, member, operation: operation.clone() };
-        self.record.push(scenario::Event { at_us: self.site.now_us, what });
+        // With an operator, a knob decides what clients do, and a replay draws the same.
+        self.record.extend((!self.site.is_operated()).then_some(scenario::Event { at_us: self.site.now_us, what }));
         self.clients.operations += 1;
         let number = self.clients.operations;
         let text = format_args!("client {client} asks {member:x} #{number}: {operation}");
@@ -78,7 +79,7 @@ impl Simulation {
 
         let pending = Pending { number, member, operation: operation.clone(), work, retries, span };
         self.clients.pending.insert(client, pending);
-        if !self.site.is_up(member) || self.site.machines[&member].is_guarded {
+        if !self.site.accepts_clients(member) {
             return self.clients.answered(&mut self.site, client, Outcome::Refused { error: NO_CONNECTION.into() });
         }
         let timeout_ms = patience_ms(&self.site);

@@ -18,6 +18,7 @@ use crate::history::{Operation, Outcome};
 use crate::knobs::Knobs;
 use crate::member::Origin;
 use crate::ops::lock::Entries;
+use crate::ops::user;
 use crate::ops::{LeaseOp, LockOp, OpAnswer};
 use crate::random::{Purpose, Random};
 use crate::workload::{self, Work};
@@ -42,6 +43,8 @@ pub(super) struct Clients {
     /// The user of each token.
     owners: BTreeMap<String, String>,
     operations: u64,
+    /// What the [local clients](user::LOCAL_CLIENTS) have been told since the last event, each with its machine.
+    pub local_answers: Vec<(u64, Operation, Outcome)>,
     /// The create revisions of the clients' keys in rooms ([`crate::ops::lock`]), as the clients know them.
     entries: Entries,
     /// The number of values that each client has written.
@@ -85,7 +88,7 @@ impl Clients {
             site.script(site.now_us + 1, What::Play { client, member, operation });
             return;
         }
-        let Some(random) = &mut self.random else { return };
+        let Some(random) = self.random.as_mut().filter(|_| client <= site.knobs.clients) else { return };
         // Without any pause, a client that is refused at once would keep the virtual time from advancing.
         let mut pause_us = random.between(1, site.knobs.think_most_ms.max(1) * 1_000);
         if self.again.contains_key(&client) {
@@ -115,6 +118,10 @@ impl Clients {
             self.answered(site, client, Outcome::Unknown { why: "the run ends".into() })?;
         }
         Ok(())
+    }
+
+    pub(super) fn is_idle(&self, client: u64) -> bool {
+        !self.pending.contains_key(&client)
     }
 
     /// The client that still waits for this operation.
@@ -178,6 +185,7 @@ impl Clients {
             span.told_us = Some(site.now_us);
         }
         let shown = site.show(&Seen::Answered { number, client, member, operation, outcome: &outcome });
+        self.local_answers.extend((client > user::LOCAL_CLIENTS).then(|| (member, operation.clone(), outcome.clone())));
         let is_repeated = retries > 0 && is_repeated(operation, &outcome);
         let renews = matches!((operation, &outcome), (Operation::Put { .. }, Outcome::Unknown { .. }));
         if let Some(work) = work.filter(|_| renews || !is_repeated) {

@@ -6,11 +6,11 @@ use std::error::Error;
 use lockstep_core::member::boot::STORE_PATH;
 use lockstep_core::member::life_cycle::recovery::Survey;
 
-use super::answers::large_value;
 use super::changes::KILLED;
 use super::host::Volume;
 use super::ledger::Writes;
 use super::ledger::{KEY_PREFIX, Truth};
+use super::local_clients::large_value;
 use super::volumes::{move_log, restore};
 use crate::disk::Loss;
 use crate::fault::operator::{Act, Verb};
@@ -63,7 +63,7 @@ impl Simulation {
             Verb::RollBack => {
                 let mut image = host.image.as_ref().ok_or("there is no image")?.copy();
                 image.disk.crash(Loss::Everything, &mut |_| 0);
-                image.truth.is_rolled_back = true;
+                (image.truth.is_rolled_back, image.truth.judged_as) = (true, None);
                 self.change_volume(at, |volume| *volume = image);
                 let scene = self.scene();
                 scene.operator.reverted = scene.all_reverted(at).unwrap_or_default();
@@ -72,7 +72,7 @@ impl Simulation {
                 let from = act.others[0];
                 scene.running(from).filter(|it| from != at && it.is_published).ok_or("it does not serve")?;
                 let mut clone = scene.hosts[&from].volume.copy();
-                clone.truth.original = Some(from);
+                (clone.truth.original, clone.truth.judged_as) = (Some(from), None);
                 self.change_volume(at, |volume| *volume = clone);
                 self.site.machine(at).place = Place::Member;
             }
@@ -87,7 +87,7 @@ impl Simulation {
             Verb::DamageLog => self.damage(at, wal_dir, KEY_PREFIX.as_bytes(), 3, |it| it.lacks_log = true)?,
             Verb::DamageStore => self.damage(at, STORE_PATH, b"redb", 0, |it| it.lacks_store = true)?,
             Verb::DamageValues => {
-                self.damage(at, STORE_PATH, &large_value()[500..516], 0, |it| it.lacks_values = true)?
+                self.damage(at, STORE_PATH, &large_value().as_bytes()[500..516], 0, |it| it.lacks_values = true)?
             }
             Verb::Flags => {
                 let flags = &mut self.site.machine(at).flags;

@@ -3,12 +3,11 @@
 use lockstep_core::member::membership::Membership;
 use lockstep_core::member::membership::reconfigure::Change;
 use lockstep_core::member::raft::Role;
+use lockstep_core::member::raft::Status;
 use lockstep_core::member::ready::Awaited;
 use lockstep_core::member::repair::Cause;
-use lockstep_core::mvcc::View;
 use lockstep_core::ports::clock::Instant;
 use lockstep_core::sometimes;
-use lockstep_proto::etcdserverpb::RevisionSkip;
 use lockstep_proto::raftpb::MessageType::{MsgApp, MsgAppResp, MsgHeartbeat, MsgSnap, MsgVote, MsgVoteResp};
 use lockstep_proto::raftpb::{Entry, EntryType, Message};
 
@@ -16,18 +15,15 @@ use super::Scene;
 use super::host::Jobs;
 use super::host::Process;
 use super::ledger::{Past, writes_in, writes_up_to};
-use crate::check::request_of;
 use crate::fault::change::peer_url;
 use crate::limits::Circumstance;
 use crate::machine::Place;
 use crate::member::Event;
-use crate::member::Report;
 use crate::world::Simulation;
 use crate::world::events::What;
 use crate::world::state::naming::home;
 
-/// A member gets requests, and is surveyed, once in so many ticks.
-const REQUEST_TICKS: u64 = 7;
+/// A member is surveyed once in so many ticks.
 const SURVEY_TICKS: u64 = 25;
 
 /// What a process does, in the order of its life. Other machines are named by number.
@@ -60,9 +56,12 @@ pub(in crate::world) enum Deed<'a> {
     },
     /// It has applied its own attributes.
     Publishes,
+    Serves,
     Ticks,
     /// Its consensus gets this message.
     Hears(&'a Message),
+    /// Its consensus has done a step, whose results are still to be shown.
+    Steps(Status),
     /// One of its stages has done a step.
     HasWorked,
     LosesStream,
@@ -93,16 +92,10 @@ impl Simulation {
         }
     }
 
-    /// Returns the event, unless it is only for a client of the fleet.
-    pub(in crate::world) fn pass_fleet(&mut self, at: u64, event: Event) -> Option<Event> {
-        let Some(fleet) = &mut self.fleet else { return Some(event) };
-        let mut scene = fleet.at(&mut self.site);
-        if let Event::Server(Report::Tells(_, told)) = event {
-            scene.answer_watch(at, told);
-            return None;
+    pub(in crate::world) fn show_fleet(&mut self, at: u64, event: &Event) {
+        if let Some(fleet) = &mut self.fleet {
+            fleet.at(&mut self.site).see(at, event);
         }
-        scene.see(at, &event);
-        Some(event)
     }
 }
 
@@ -130,8 +123,12 @@ impl Scene<'_> {
                 let is_initial = !self.site.machines[&at].flags.joins;
                 sometimes!(is_initial && self.witness(at).is_some(), "judged: fleet's empty member is beside data");
             }
-            Deed::IsAnswered { by } => self.host(at).helper = self.hosts[&by].volume.truth.past.clone(),
+            Deed::IsAnswered { by } => {
+                self.host(at).helper = self.hosts[&by].volume.truth.past.clone();
+                self.host(at).helper_in = self.site.history_of(by);
+            }
             Deed::HasFetched => {
+                self.relies_on(at, self.hosts[&at].helper_in);
                 let helper = self.hosts[&at].helper.clone();
                 self.judge(at, |ledger, truth| ledger.fetches(truth, &helper));
             }
@@ -154,8 +151,11 @@ impl Scene<'_> {
                 let is_learner = membership.member(local.member_id)?.is_learner && !running.is_replica();
                 self.judge(at, |ledger, truth| ledger.publishes(truth, is_ready && is_learner));
             }
-            Deed::Ticks => self.tick(at)?,
+            Deed::Serves => self.show_inheritance(at)?,
+            Deed::Ticks => self.tick(at),
+            Deed::Steps(status) => self.note_leader(at, status)?,
             Deed::Hears(message) => {
+                self.note_message(at, message);
                 let leads = matches!(message.r#type(), MsgApp | MsgHeartbeat | MsgSnap);
                 (leads && message.term() >= self.running(at)?.status().term).then_some(())?;
                 let leader = self.hosts[&self.site.home_of(message.from())].sent_as.clone();
@@ -166,6 +166,7 @@ impl Scene<'_> {
             }
             Deed::HasWorked => {
                 self.host(at).sent_as = self.hosts[&at].volume.truth.past.clone();
+                self.note_history(at);
                 self.show_writes(at);
                 self.check_log(at);
             }
@@ -225,13 +226,8 @@ impl Scene<'_> {
                 let truth = &mut self.host(at).volume.truth;
                 (truth.writes, truth.lacks_values) = (writes, false);
             }
-            Event::Published(view) if has_skipped_twice(&self.hosts[&at].process.skips, view) => {
-                self.judge(at, |ledger, _| ledger.object("a history skips twice", "has applied a stale skip"));
-            }
             Event::Published(view) => self.judge(at, |ledger, truth| ledger.keeps_snapshot(truth, view)),
             Event::Members { index, membership } => self.lists(at, *index, membership)?,
-            Event::ReadView { read, view, .. } => self.answer_read(at, *read, view)?,
-            Event::Reply { request, result: Ok(_) } => self.answer_write(at, *request)?,
             Event::Died(_) => match self.site.machines[&at].member.cause? {
                 Cause::Diverged => self.judge(at, |ledger, truth| ledger.diverges(truth)),
                 Cause::OldCopy(_) => {
@@ -259,9 +255,10 @@ impl Scene<'_> {
         self.say(at, format_args!("starts as {:x} of cluster {:x}", local.member_id, local.cluster_id));
         let host = self.host(at);
         (host.process, host.steady_since) = (Process { jobs: Jobs::new(now, &status), ..Process::default() }, now);
-        (host.client.open, host.client.is_watching) = Default::default();
+
         let (former, answered) = (self.hosts[&at].volume.truth.past.clone(), forces.then(|| self.writes_of_peers(at)));
         self.judge(at, |ledger, truth| ledger.boots(truth, local.member_id, forces));
+        self.attribute(at, forces);
         let answered = answered?;
         self.judge(at, |ledger, truth| ledger.recovers(truth, &former, answered));
         Some(())
@@ -285,20 +282,16 @@ impl Scene<'_> {
         Some(())
     }
 
-    fn tick(&mut self, at: u64) -> Option<()> {
+    fn tick(&mut self, at: u64) {
         self.host(at).process.ticks += 1;
         let ticks = self.hosts[&at].process.ticks;
         self.watch_rivals(at, ticks);
         if ticks.is_multiple_of(SURVEY_TICKS) && self.now > self.operator.calm_since {
             self.audit_recovery(at);
         }
-        let running = self.running(at).filter(|it| it.serves)?;
-        let serves = running.is_replica() || !running.membership().member(running.local.member_id)?.is_learner;
-        (serves && ticks % REQUEST_TICKS == 1).then(|| self.send_requests(at))?
     }
 
     fn commits(&mut self, at: u64, entries: &[Entry]) -> Option<()> {
-        self.host(at).process.skips.extend(entries.iter().filter_map(|entry| request_of(entry)?.revision_skip));
         let first = entries.iter().find(|it| it.r#type() == EntryType::EntryNormal && !it.data().is_empty())?;
         let leader = (self.running(at)?.status().role != Role::Leader).then(|| self.hosts[&at].process.leader.clone());
         let witness = self.hosts[&at].volume.truth.witness.filter(|other| self.has_data(*other));
@@ -327,9 +320,4 @@ impl Scene<'_> {
         self.host(at).volume.truth.peers = membership.members().map(home).filter(|other| *other != at).collect();
         Some(())
     }
-}
-
-fn has_skipped_twice(skips: &[RevisionSkip], view: &View) -> bool {
-    let is_repeat = |skip: &&RevisionSkip| skips.iter().find(|it| it.at == skip.at).is_some_and(|it| it.to != skip.to);
-    skips.iter().filter(is_repeat).any(|skip| view.skipped().iter().any(|skipped| skipped.end == skip.to))
 }

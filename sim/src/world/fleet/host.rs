@@ -5,12 +5,7 @@ use lockstep_core::member::jobs::corruption::Reached;
 use lockstep_core::member::jobs::log_check::End;
 use lockstep_core::mvcc::HashKv;
 use lockstep_core::ports::clock::Instant;
-use lockstep_proto::etcdserverpb::RevisionSkip;
-use std::collections::BTreeMap;
 
-use super::answers::Cursor;
-use super::answers::Lease;
-use super::answers::Write;
 use super::ledger::{Past, Truth};
 use crate::disk::MemDisk;
 
@@ -27,10 +22,12 @@ pub(super) struct Host {
     /// The last boot, or change of its links.
     pub steady_since: Instant,
     pub client: Client,
-    /// That of the peer which has last answered its request for a repair.
+    /// The past of the peer which has last answered its request for a repair, and the history that it is judged in.
     pub helper: Past,
-    /// That of its last process, whose messages may still be on their way.
+    pub helper_in: Option<usize>,
+    /// The same of its last process, whose messages may still be on their way.
     pub sent_as: Past,
+    pub sent_in: Option<usize>,
     pub process: Process,
 }
 
@@ -51,8 +48,6 @@ pub(super) struct Process {
     pub jobs: Jobs,
     /// That of the last leader that it has followed.
     pub leader: Past,
-    /// The committed skips of revisions. Of several that were proposed at one revision, only the first may count.
-    pub skips: Vec<RevisionSkip>,
     /// The ledger knows its writes up to this revision.
     pub shown_revision: i64,
     pub ticks: u64,
@@ -60,25 +55,10 @@ pub(super) struct Process {
 
 #[derive(Default)]
 pub(super) struct Client {
-    /// By the ID of the request.
-    pub open: BTreeMap<u64, Request>,
-    pub is_watching: bool,
-    pub cursor: Cursor,
-    /// When a write, a read and the watch were last answered.
-    pub served: [Option<Instant>; 3],
-}
-
-pub(super) enum Request {
-    Write(Write),
-    /// So many writes were acknowledged before it was sent.
-    Read {
-        after: u64,
-        sent: Instant,
-    },
-    Grant {
-        lease: Lease,
-        expires: Instant,
-    },
+    /// When it has last asked, and how many writes were acknowledged then.
+    pub asked: (Instant, u64),
+    /// When a write and a read were last answered.
+    pub served: [Option<Instant>; 2],
 }
 
 #[derive(Default)]

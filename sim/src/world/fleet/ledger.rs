@@ -4,15 +4,14 @@
 //! It never reads the identities that members keep. It knows the true history of each volume, its *lineage*, from what
 //! the operator did, and from whose entries the volume has taken.
 //!
-//! These are its rules, with those of `answers.rs` and `outcome.rs`:
+//! These are its rules, with those of `outcome.rs`. The usual checkers judge what happens within one history.
 //!
 //! * No member follows, fetches from, or gives up its files for another history.
 //! * Only a forced cluster stops others. It stops those that reach it, and they stay out.
 //! * No last sound copy of an acknowledged write is put aside or deleted, and no member serves without such a write.
-//! * A watch gets each revision once, and all members tell the same change for it.
-//! * A restored or forced history writes above all earlier revisions, and cancels a watch that has seen what it lacks.
-//!   It skips revisions only once, and none of its snapshot.
-//! * A lease lasts for its TTL, and then ends, also in a new history.
+
+//! * A restored history begins with the keys, leases and users of its snapshot, and skips none of its revisions. Like a
+//!   forced one, it writes above all earlier revisions.
 //! * No empty member starts a cluster beside data that it could know of, or joins by mistake.
 //! * Neither a clone beside its original starts, nor a cluster by a force that is left over or beside a majority.
 //! * A forced cluster has the acknowledged writes of all peers that answer.
@@ -20,43 +19,45 @@
 //! * `cluster recover` is refused if and only if a majority of the voters runs, unless members wait or differ.
 //! * A known old copy does not vote, unless others are old copies, too.
 //! * A rejoining voter is not ready as a learner, and its old files leave it space. A replica is not promoted.
-//! * 20 s after the last act, each sound majority of one history serves writes, reads and watches, and so do its
-//!   replicas. Each possible repair is complete, and each member that serves has the data of its leader.
+//! * 20 s after the last act, each sound majority of one history serves writes and reads, and so do its replicas.
+//!   Each possible repair is complete, and each member that serves has the data of its leader.
 //! * In the end, some member serves, and each acknowledged write is served.
 //!
 //! If a member votes with less than it once had, its history has an *amnesia*, until all members agree again. The rules
 //! then object as ever, and name the amnesia as a circumstance. [`crate::limits`] decides what that excuses.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
-use bytes::Bytes;
 use lockstep_core::member::membership::reconfigure::Change;
 use lockstep_core::member::membership::{Member, Membership, replica};
-use lockstep_core::mvcc::read::{RangeOptions, Read};
-use lockstep_core::mvcc::{Bucket, View};
+use lockstep_core::mvcc::View;
+use lockstep_core::mvcc::read::{Error, RangeOptions, Read};
 use lockstep_core::ports::clock::Instant;
 use lockstep_core::sometimes;
 
+use crate::check::StoreContents;
 use crate::limits::{Circumstance, LOST};
 use crate::world::site::{Failure, Site};
+use crate::world::state::history::JudgedAs;
 use crate::world::state::naming::home;
 
 pub(super) const KEY_PREFIX: &str = "write/";
+pub(super) const KEYS_END: &str = "write0";
 const REMOVES: &str = "another history removes a member";
-const UNDONE: &str = "a restore is undone";
+pub(super) const UNDONE: &str = "a restore is undone";
 
 /// The numbers of writes.
 pub(super) type Writes = BTreeSet<u64>;
 
 /// The content of a snapshot.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Saved {
     pub writes: Writes,
-    revision: i64,
-    leases: Vec<Vec<u8>>,
+    pub contents: Rc<StoreContents>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) enum Past {
     #[default]
     Empty,
@@ -71,6 +72,8 @@ pub(super) enum Past {
 pub(super) struct Truth {
     pub past: Past,
     pub member_id: u64,
+    /// `None` until its first boot.
+    pub judged_as: Option<JudgedAs>,
     pub writes: Writes,
     /// The other machines in its last list of members.
     pub peers: Vec<u64>,
@@ -119,8 +122,6 @@ pub(super) struct Lineage {
     pub former: Past,
     /// If it was restored or forced: the highest revision that any client had seen before. Otherwise 0.
     pub floor: i64,
-    /// The key that clients have seen change at each revision.
-    pub changes: BTreeMap<i64, Bytes>,
     /// Each write, with the number of those that were acknowledged before it.
     pub acknowledged: BTreeMap<u64, u64>,
     /// The IDs that have had its entries, and whether each has served clients.
@@ -167,9 +168,8 @@ struct Objection {
 }
 
 impl Saved {
-    pub(super) fn of(view: &View) -> Saved {
-        let leases = view.bucket_scan(Bucket::Lease).expect("only values are damaged");
-        Saved { writes: writes_in(view), revision: view.rev(), leases: leases.iter().map(|it| it.0.to_vec()).collect() }
+    pub(super) fn of(view: &View) -> Result<Saved, Error> {
+        Ok(Saved { writes: writes_in(view), contents: Rc::new(StoreContents::of(view)?) })
     }
 }
 
@@ -339,6 +339,32 @@ impl Ledger {
         self.copies(truth, &Past::Of(index));
     }
 
+    /// The member answers the write `number`, which was sent after so many others were acknowledged. Its store has the
+    /// writes `shown`, and this revision.
+    pub(super) fn acknowledges(
+        &mut self,
+        truth: &mut Truth,
+        (number, after): (u64, u64),
+        shown: &Writes,
+        revision: i64,
+    ) {
+        sometimes!("judged: fleet acknowledges a write");
+        self.demand_writes(truth, after, shown);
+        self.promised.insert(number);
+        let before = self.acknowledged;
+        (self.acknowledged, truth.is_rolled_back) = (before + 1, false);
+        let lineage = self.lineage(&truth.past).expect("it has committed a request");
+        lineage.acknowledged.insert(number, before);
+        lineage.ids.insert(truth.member_id, true);
+        let floor = lineage.floor;
+        sometimes!(floor > 0, "judged: fleet's revision after a recovery");
+        if revision <= floor {
+            let story = format!("writes at {revision}, but clients saw {floor} before its history began");
+            self.object("a revision is used twice", &story);
+        }
+        self.seen = self.seen.max(revision);
+    }
+
     /// Consensus gets a message of a leader that has data, or acknowledges the entries of any leader.
     pub(super) fn follows(&mut self, truth: &Truth, leader: &Past) {
         self.demand_kin(truth, leader, "histories are merged", "follows a leader");
@@ -362,12 +388,12 @@ impl Ledger {
     /// All members agree again after an amnesia, and have these writes.
     pub(super) fn agrees(&mut self, truth: &Truth, index: u64, membership: &Membership, writes: &Writes) {
         sometimes!("judged: fleet after an amnesia");
-        self.demand_writes(truth, u64::MAX, writes, LOST);
+        self.demand_writes(truth, u64::MAX, writes);
         let lineage = self.lineage(&truth.past).expect("it has an amnesia");
         lineage.acknowledged.retain(|number, _| writes.contains(number));
         lineage.ids.retain(|id, _| membership.member(*id).is_some() || membership.is_removed(*id));
         (lineage.amnesia, lineage.members.0) = (None, 0);
-        (lineage.changes, lineage.unseated) = Default::default();
+        lineage.unseated.clear();
         self.lists(truth, index, membership);
     }
 
@@ -404,7 +430,8 @@ impl Ledger {
 
     /// A skip must spare the last revision of the snapshot, at which clients may go on.
     pub(super) fn keeps_snapshot(&mut self, truth: &Truth, view: &View) {
-        let Past::Restored(Saved { revision, .. }) = *self.beginning(&truth.past) else { return };
+        let Past::Restored(saved) = self.beginning(&truth.past) else { return };
+        let revision = saved.contents.revision;
         if view.skipped().iter().any(|skipped| skipped.start == revision) {
             self.object("a kept revision is skipped", &format!("refuses revision {revision} of its snapshot"));
         }
@@ -567,17 +594,17 @@ impl Ledger {
     }
 
     /// The member must show the writes of its snapshot, and the first `after` ones that its history has acknowledged.
-    pub(super) fn demand_writes(&mut self, truth: &Truth, after: u64, shown: &Writes, place: &'static str) {
+    fn demand_writes(&mut self, truth: &Truth, after: u64, shown: &Writes) {
         let lineage = self.lineage(&truth.past).expect("it has committed a request");
         let earlier = lineage.acknowledged.iter().filter(|(_, nth)| **nth < after).map(|(number, _)| *number);
         let lost = earlier.filter(|number| !shown.contains(number)).collect();
         if let Past::Restored(saved) = &lineage.beginning {
             sometimes!("judged: fleet serves restored writes");
             if let Some(lost) = saved.writes.difference(shown).next().copied() {
-                self.object(place, &format!("serves without write {lost} of its snapshot"));
+                self.object(LOST, &format!("serves without write {lost} of its snapshot"));
             }
         }
-        self.loses(&truth.past, lost, &[], place, "serves without");
+        self.loses(&truth.past, lost, &[], LOST, "serves without");
     }
 }
 
@@ -586,7 +613,8 @@ pub(super) fn writes_in(view: &View) -> Writes {
 }
 
 pub(super) fn writes_up_to(view: &View, revision: i64) -> Writes {
-    let found = view.heads(KEY_PREFIX.as_bytes(), &[0], RangeOptions::default()).expect("only values are damaged");
+    let found = view.heads(KEY_PREFIX.as_bytes(), KEYS_END.as_bytes(), RangeOptions::default());
+    let found = found.expect("only values are damaged");
     let kvs = found.kvs.iter().filter(|kv| kv.mod_revision <= revision);
     kvs.flat_map(|kv| String::from_utf8_lossy(&kv.key[KEY_PREFIX.len()..]).parse()).collect()
 }

@@ -1,37 +1,40 @@
-//! The fleet: the [operator](crate::fault::operator), clients and checker of a run in which the operator is the fault.
+//! The fleet: the [operator](crate::fault::operator) of a run, and the rules that reach across its histories.
 //!
 //! Its machines are those of all runs, but their [IDs derive from flags](super::state::naming), and several clusters
-//! may run at the same URLs. The other checkers know only one history, so they see nothing here.
+//! may run at the same URLs. Within each history, the usual checkers judge the usual clients.
 //!
 //! ```text
-//! plots    what a seed draws
-//! acts     carries out what the operator does
-//! volumes  the parts of these acts that end no process
-//! changes  the operator's changes of the membership
-//! rescue   `cluster recover` and `salvage`
-//! host     the volumes of a machine, and what is known about its process
-//! jobs     a member compares itself with its leader
-//! force    a forced member and its rivals
-//! clients  writes, reads, a watch and leases at each machine
-//! deeds    shows the checker what processes do
-//! ledger   the checker: what may happen to data
-//! answers  the checker: what clients may be told
-//! outcome  the checker: who must serve in the end
+//! incidents      what a seed draws
+//! acts           carries out what the operator does
+//! volumes        the parts of these acts that end no process
+//! changes        the operator's changes of the membership
+//! rescue         `cluster recover` and `salvage`
+//! host           the volumes of a machine, and what is known about its process
+//! histories      which of the usual checkers see a process
+//! jobs           a member compares itself with its leader
+//! force          a forced member and its rivals
+//! local_clients  a client that stays at each machine
+//! deeds          shows the ledger what processes do
+//! ledger         the checker `operators`: what may happen to data
+//! outcome        the same checker: who must serve in the end
 //! ```
 //!
-//! Archives and a clone that runs are not simulated. Of the previous release, only its announcement is.
+//! A clone that runs is not simulated. Of the previous release, only its announcement is.
 
 mod acts;
-mod answers;
+
 mod changes;
-mod clients;
+
 pub(super) mod deeds;
 mod force;
+mod histories;
 mod host;
+pub(super) mod incidents;
 mod jobs;
 mod ledger;
+mod local_clients;
 mod outcome;
-pub(super) mod plots;
+
 mod rescue;
 mod volumes;
 
@@ -41,16 +44,20 @@ use std::fmt::Display;
 use lockstep_core::member::membership::Member;
 use lockstep_core::ports::clock::Instant;
 
+use self::histories::HistoryOrigin;
 use self::host::Host;
 use self::ledger::Truth;
 use self::ledger::{Ledger, Saved};
 use super::Simulation;
-use super::site::{Failure, Site};
+use super::site::Site;
 use super::state::peering::Running;
 
 pub(super) struct Fleet {
     hosts: BTreeMap<u64, Host>,
     ledger: Ledger,
+    /// Of each of the site's histories.
+    origins: Vec<HistoryOrigin>,
+
     operator: Operator,
 }
 
@@ -79,24 +86,19 @@ pub(super) struct Scene<'a> {
     now: Instant,
     hosts: &'a mut BTreeMap<u64, Host>,
     ledger: &'a mut Ledger,
+    origins: &'a mut Vec<HistoryOrigin>,
     operator: &'a mut Operator,
 }
 
 impl Fleet {
     pub(super) fn new(site: &Site) -> Fleet {
         let hosts = site.machines.iter().map(|(at, machine)| (*at, Host::new(machine.member.disk().clone()))).collect();
-        Fleet { hosts, ledger: Ledger::default(), operator: Operator::default() }
+        Fleet { hosts, ledger: Ledger::default(), origins: Vec::new(), operator: Operator::default() }
     }
 
     pub(super) fn at<'a>(&'a mut self, site: &'a mut Site) -> Scene<'a> {
-        let Fleet { hosts, ledger, operator } = self;
-        Scene { now: Instant(site.now_us / 1_000), site, hosts, ledger, operator }
-    }
-
-    /// After each event.
-    pub(super) fn verdict(&mut self, site: &mut Site) -> Result<(), Failure> {
-        site.counted.acknowledged = self.ledger.acknowledged;
-        self.ledger.verdict(site)
+        let Fleet { hosts, ledger, origins, operator } = self;
+        Scene { now: Instant(site.now_us / 1_000), site, hosts, ledger, origins, operator }
     }
 }
 
@@ -131,6 +133,11 @@ impl Scene<'_> {
     /// Shows the ledger what a machine does with its volume.
     fn judge(&mut self, at: u64, deed: impl FnOnce(&mut Ledger, &mut Truth)) {
         (self.ledger.at, self.ledger.now) = (at, self.now);
-        deed(self.ledger, &mut self.hosts.get_mut(&at).expect("a machine of this fleet").volume.truth);
+        let truth = &mut self.hosts.get_mut(&at).expect("a machine of this fleet").volume.truth;
+        deed(self.ledger, truth);
+        match truth.judged_as {
+            Some(judged_as) => self.site.judged_as.insert(at, judged_as),
+            None => self.site.judged_as.remove(&at),
+        };
     }
 }

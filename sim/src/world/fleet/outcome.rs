@@ -10,7 +10,6 @@ use lockstep_core::mvcc::read::{RangeOptions, Read};
 use lockstep_core::sometimes;
 
 use super::Scene;
-use super::answers::{Lease, TTL_MS};
 use super::host::Host;
 use super::ledger::{Lineage, Past, Truth, Writes, writes_in};
 use crate::limits::Circumstance;
@@ -107,7 +106,7 @@ impl Scene<'_> {
         for ((at, place), circumstances) in idle {
             let (client, trouble) = (&self.hosts[&at].client, &self.site.machines[&at].trouble);
             let served_ms = client.served.map(|last| last.map_or(0, |last| last.0));
-            let story = format!("has last served writes, reads and events at {served_ms:?} ms, and said it {trouble}");
+            let story = format!("has last served writes and reads at {served_ms:?} ms, and said it {trouble}");
             self.judge(at, |ledger, _| ledger.object_in(circumstances, place, &story));
         }
     }
@@ -260,15 +259,7 @@ impl Scene<'_> {
         let led_ms = self.now.saturating_since(self.hosts[&at].process.jobs.leader_since);
         (led_ms > self.timeouts_ms(3)).then_some(())?;
         sometimes!("judged: fleet's member equals its leader");
-        if !are_equal(&view, &leader.view()) {
-            return Some("a member has other data than its leader");
-        }
-        // A new leader renews all leases.
-        let most_ms = self.site.knobs.request_timeout_ms + TTL_MS + self.timeouts_ms(3);
-        (led_ms > most_ms).then_some(())?;
-        sometimes!("judged: fleet's abandoned leases are gone");
-        let mut leases = keys_at(&view, view.rev()).into_iter().filter_map(|(key, _)| Lease::of_key(&key));
-        leases.any(|lease| self.now.saturating_since(lease.asked()) > most_ms).then_some("a lease does not expire")
+        (!are_equal(&view, &leader.view())).then_some("a member has other data than its leader")
     }
 
     fn is_left_out(&self, past: &Past) -> bool {
@@ -277,7 +268,7 @@ impl Scene<'_> {
             .any(|(at, host)| self.site.is_wanted(*at) && self.ledger.is_left_out(past, &host.volume.truth.past))
     }
 
-    /// Whether its client gets answers to writes and reads, and events.
+    /// Whether its client gets answers to writes and reads.
     fn serves(&self, at: u64) -> bool {
         let is_recent = |last| self.now.saturating_since(last) < self.timeouts_ms(5);
         self.hosts[&at].client.served.iter().all(|last| last.is_some_and(is_recent))

@@ -31,6 +31,7 @@ impl Scene<'_> {
         (machine.flags.wal_dir, machine.flags.capacity_bytes) = (volume.wal_dir(), volume.capacity_bytes);
         // Only then does its member scrub its store.
         machine.needs = volume.truth.lacks_values.then_some(Part::Store);
+        self.judge(at, |_, _| {});
     }
 
     pub(super) fn isolate(&mut self, at: u64, is_isolated: bool) {
@@ -47,7 +48,7 @@ impl Scene<'_> {
     }
 
     pub(super) fn save(&mut self, at: u64, view: Arc<View>) -> Result<(), String> {
-        let (saved, mut file) = (Saved::of(&view), Vec::new());
+        let (saved, mut file) = (Saved::of(&view).map_err(|it| it.to_string())?, Vec::new());
         saved.writes.first().ok_or("it has no data")?;
         Export::new(view, For::Restore).and_then(|export| export.write(&mut file)).map_err(|it| it.to_string())?;
         self.operator.backups.insert(at, (file, saved));

@@ -1,6 +1,7 @@
 //! The parts of the [site](super::site) that have a subject of their own. They hold data, and know no actor.
 
 pub(super) mod cluster;
+pub(super) mod history;
 pub(super) mod monitor;
 pub(super) mod naming;
 pub(super) mod peering;

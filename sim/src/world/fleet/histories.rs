@@ -1,0 +1,246 @@
+//! Gives each history its own set of the usual checkers, and decides which set sees a process.
+//!
+//! The checkers of Raft must see a process from its boot on, before it is known which cluster it will join. So a
+//! volume is attributed at its first boot, by its cluster ID and by the data that it begins with, and keeps that
+//! history. A restore, a force and a rollback of several disks to one moment each begin a new one.
+//!
+//! The attribution is wrong if a member then counts on one of another history, as after a vote of a rolled-back disk.
+//! A member that has no data yet just leaves its checkers. Otherwise they end, because the premises of Raft are gone.
+//! The [ledger](super::ledger) goes on in either case.
+
+use std::collections::BTreeSet;
+
+use lockstep_core::member::membership::Membership;
+use lockstep_core::member::raft::{Role, Status};
+use lockstep_core::mvcc::read::Read;
+use lockstep_core::mvcc::{Bucket, View};
+use lockstep_core::sometimes;
+use lockstep_proto::raftpb::Message;
+use lockstep_proto::raftpb::MessageType::{MsgApp, MsgAppResp, MsgHeartbeat, MsgProp, MsgSnap, MsgVoteResp};
+
+use super::Scene;
+use super::ledger::{Past, UNDONE};
+use crate::check::{self, Seen, StoreContents};
+use crate::health::Condition;
+use crate::knobs::Knobs;
+use crate::world::Simulation;
+use crate::world::site::Failure;
+use crate::world::state::history::{HistoryCheckers, JudgedAs};
+
+/// These know a cluster only by its phases and its numbered members. The ledger says who must serve and heal.
+const WITHOUT_OPERATOR: [&str; 3] = ["progress", "healing", "v2"];
+
+/// Tells which volumes belong to a history.
+pub(super) struct HistoryOrigin {
+    cluster_id: u64,
+    data: FirstData,
+    /// The IDs that a volume has taken.
+    taken: BTreeSet<u64>,
+    /// The members that it has begun with, and all that it has ever listed.
+    initial: BTreeSet<u64>,
+    listed: BTreeSet<u64>,
+    has_had_leader: bool,
+    has_committed_request: bool,
+}
+
+#[derive(PartialEq)]
+enum FirstData {
+    /// None, or a snapshot.
+    Unused(Past),
+    /// Images of this time.
+    Images(u64, Past),
+    Forced,
+    /// A clone, or an image that has no history.
+    Unknown,
+}
+
+impl Scene<'_> {
+    /// A process has booted.
+    pub(super) fn attribute(&mut self, at: u64, is_forced: bool) -> Option<()> {
+        let (running, volume) = (self.running(at)?, &self.hosts[&at].volume);
+        let (local, view, truth) = (running.local, running.view(), &volume.truth);
+        if !is_forced && truth.judged_as.is_some_and(|it| it.member == local.member_id) {
+            return None;
+        }
+        let data = match &truth.past {
+            _ if is_forced => FirstData::Forced,
+            past @ Past::Of(_) if truth.is_rolled_back && truth.original.is_none() => {
+                FirstData::Images(volume.imaged_ms, past.clone())
+            }
+            past @ (Past::Empty | Past::Restored(_)) if !truth.is_rolled_back => FirstData::Unused(past.clone()),
+            _ => FirstData::Unknown,
+        };
+        let found =
+            self.origins.iter().rposition(|it| it.cluster_id == local.cluster_id && it.admits(local.member_id, &data));
+        let history = found.unwrap_or_else(|| self.add_history(local.cluster_id));
+        self.origins[history].taken.insert(local.member_id);
+        self.judge(at, |_, truth| truth.judged_as = Some(JudgedAs { history, member: local.member_id }));
+        let is_begun = match data {
+            FirstData::Unused(Past::Empty) => Some(()),
+            FirstData::Unknown => None,
+            _ if self.origins[history].data == data && found.is_some() => self.show_applied(at, history, &view),
+            _ => self.begin_history(at, history, &view),
+        };
+        if data != FirstData::Unused(Past::Empty) {
+            self.origins[history].data = data;
+        }
+        is_begun.is_none().then(|| self.end_checkers(history))
+    }
+
+    /// This member begins to serve.
+    pub(super) fn show_inheritance(&mut self, at: u64) -> Option<()> {
+        let history = self.site.history_of(at).filter(|it| self.site.histories[*it].awaits_clients)?;
+        let Ok(contents) = StoreContents::of(&self.running(at)?.view()) else { return self.part_from_history(at) };
+        let checkers = &mut self.site.histories[history];
+        (checkers.made, checkers.awaits_clients) = (contents.revision, false);
+        let shown = self.site.show_to(history, &Seen::Inherits(&contents));
+        let shown = shown.and_then(|()| self.site.show_rows(history, &contents.rows));
+        self.site.note(shown);
+        Some(())
+    }
+
+    /// After a step of consensus, and before the checkers see it.
+    pub(super) fn note_leader(&mut self, at: u64, status: Status) -> Option<()> {
+        let truth = &self.hosts[&at].volume.truth;
+        let origin = &mut self.origins[truth.judged_as.filter(|_| status.role == Role::Leader)?.history];
+        let is_stranger = origin.has_committed_request || origin.data != FirstData::Unused(truth.past.clone());
+        origin.has_had_leader = true;
+        (is_stranger && !matches!(truth.past, Past::Of(_))).then(|| self.part_from_history(at))?
+    }
+
+    /// After a step of any stage.
+    pub(super) fn note_history(&mut self, at: u64) -> Option<()> {
+        let host = self.hosts.get_mut(&at)?;
+        host.sent_in = host.volume.truth.judged_as.map(|it| it.history);
+        let origin = &mut self.origins[host.sent_in?];
+        origin.has_committed_request |= matches!(host.volume.truth.past, Past::Of(_));
+        origin.listed.extend(self.site.running(at)?.membership().members().map(|member| member.id));
+        Some(())
+    }
+
+    /// The consensus of this machine gets a message.
+    pub(super) fn note_message(&mut self, at: u64, message: &Message) -> Option<()> {
+        let counts = match message.r#type() {
+            MsgApp | MsgHeartbeat | MsgSnap => message.term() >= self.running(at)?.status().term,
+            MsgAppResp | MsgVoteResp | MsgProp => !message.reject(),
+            _ => false,
+        };
+        counts.then(|| self.relies_on(at, self.hosts[&self.site.home_of(message.from())].sent_in))?
+    }
+
+    /// This machine takes data or a vote from a member of that history.
+    pub(super) fn relies_on(&mut self, at: u64, history: Option<usize>) -> Option<()> {
+        (Some(self.site.history_of(at)?) != history).then(|| self.part_from_history(at))?
+    }
+
+    fn part_from_history(&mut self, at: u64) -> Option<()> {
+        let mut history = self.site.history_of(at)?;
+        if !matches!(self.hosts[&at].volume.truth.past, Past::Of(_)) {
+            let shown = self.site.show(&Seen::Ended { member: at });
+            self.site.note(shown);
+            history = self.add_history(0);
+            self.judge(at, |_, truth| truth.judged_as.iter_mut().for_each(|it| it.history = history));
+        }
+        self.end_checkers(history);
+        Some(())
+    }
+
+    fn end_checkers(&mut self, history: usize) {
+        if !self.site.histories[history].awaits_clients {
+            self.site.say(&format!("history {history} is no longer judged by the usual checkers"));
+        }
+        self.site.histories[history].checkers.clear();
+    }
+
+    fn add_history(&mut self, cluster_id: u64) -> usize {
+        // No member has its number as its ID.
+        let knobs = Knobs { members: 0, spares: self.site.knobs.machines(), ..self.site.knobs.clone() };
+        let mut checkers = check::of_run(&knobs);
+        checkers.retain(|checker| !WITHOUT_OPERATOR.contains(&checker.name()));
+        self.site.histories.push(HistoryCheckers::new(checkers, true));
+        let (taken, initial, listed) = Default::default();
+        let data = FirstData::Unused(Past::Empty);
+        self.origins.push(HistoryOrigin {
+            cluster_id,
+            data,
+            taken,
+            initial,
+            listed,
+            has_had_leader: false,
+            has_committed_request: false,
+        });
+        self.origins.len() - 1
+    }
+
+    /// `None` if the store is damaged, or has an alarm, with which the checkers cannot begin.
+    fn begin_history(&mut self, at: u64, history: usize, view: &View) -> Option<()> {
+        let (contents, membership) = (&StoreContents::of(view).ok()?, &Membership::load(view).ok()?);
+        if let Past::Restored(saved) = &self.hosts[&at].volume.truth.past
+            && *saved.contents != *contents
+        {
+            self.judge(at, |ledger, _| ledger.object(UNDONE, "has other keys, leases or users than its snapshot"));
+        }
+        view.bucket_scan(Bucket::Alarm).ok()?.is_empty().then_some(())?;
+        sometimes!(!contents.leases.is_empty(), "judged: fleet's history begins with leases");
+        self.origins[history].initial = membership.members().map(|member| member.id).collect();
+        let index = view.applied_index();
+        self.site.histories[history].committed = index;
+        // A former timeline may lead to this log.
+        if !matches!(self.hosts[&at].volume.truth.past, Past::Restored(_)) {
+            self.site.histories[history].checkers.retain(|checker| !checker.name().starts_with("archive-"));
+        }
+        self.say(at, format_args!("begins history {history} at entry {index}, revision {}", view.rev()));
+        let shown = self.site.show_to(history, &Seen::Begins { index, membership, contents });
+        self.site.note(shown);
+        Some(())
+    }
+
+    /// A later image may have applied more than the first one. `None` if its log lacks these entries.
+    fn show_applied(&mut self, at: u64, history: usize, view: &View) -> Option<()> {
+        let (known, mut entries) =
+            (self.site.histories[history].committed, self.running(at)?.member.log_entries().ok()?);
+        entries.retain(|entry| (known + 1..=view.applied_index()).contains(&entry.index()));
+        (entries.len() as u64 == view.applied_index().saturating_sub(known)).then_some(())?;
+        let shown = self.site.show_to(history, &Seen::Committed { member: 0, entries: &entries });
+        self.site.note(shown);
+        Some(())
+    }
+}
+
+impl HistoryOrigin {
+    fn admits(&self, id: u64, data: &FirstData) -> bool {
+        let is_kin = match (data, &self.data) {
+            (FirstData::Forced | FirstData::Unknown, _) => false,
+            (FirstData::Unused(Past::Empty), FirstData::Unused(_)) if !self.has_committed_request => true,
+            (FirstData::Unused(Past::Empty), FirstData::Unused(_)) => self.listed.contains(&id),
+            (FirstData::Unused(Past::Empty), _) => self.listed.contains(&id) && !self.initial.contains(&id),
+            // Empty members wait for a restored one.
+            (FirstData::Unused(_), FirstData::Unused(Past::Empty)) => !self.has_had_leader,
+            (own, first) => own == first,
+        };
+        is_kin && !self.taken.contains(&id)
+    }
+}
+
+impl Simulation {
+    /// Judges the end of a run with an operator. A member is at rest if it serves, and has all of its history.
+    pub(in crate::world) fn end_histories(&mut self) -> Result<(), Failure> {
+        self.scene().check_the_end();
+        self.judge_fleet()?;
+        let Simulation { site, clients, watches, .. } = self;
+        for at in site.ids() {
+            let Some((history, running)) = site.history_of(at).zip(site.running(at)) else { continue };
+            let (status, view) = (running.status(), running.view());
+            let is_sound = site.endpoints().contains(&at) && site.monitor.shown.of(at) == Condition::Healthy;
+            if is_sound && status.leader != 0 && view.applied_index() == site.histories[history].committed {
+                sometimes!(history > 0, "judged: fleet's new history is at rest");
+                site.show_from(at, &Seen::AtRest { status: &status, view: &view })?;
+            } else {
+                watches.drop_watch_streams(site, clients, at);
+            }
+        }
+        clients.open_to_the_end(site)?;
+        self.archives.show_bucket(site)?;
+        site.show(&Seen::Over)
+    }
+}
