@@ -119,7 +119,7 @@ impl Watches {
         let skip = skip_in(events);
         if revision > self.last + 1 && skip.is_none() {
             // The revisions in between were compacted before any member showed them.
-            self.known_from = revision;
+            self.known_from = self.known_from.max(revision);
         }
         let is_known = self.known_from <= 2;
         self.last = revision;
@@ -380,6 +380,7 @@ impl Checker for Watches {
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
             Seen::Made { revision, events } => self.made(*revision, events)?,
+            Seen::Inherits(contents) => self.known_from = contents.compacted.max(0),
             Seen::Booted { member, view, .. } => drop(self.compacted.insert(*member, view.compact_rev())),
             Seen::Published { member, view } => drop(self.compacted.insert(*member, view.compact_rev())),
             Seen::Watch { watcher, member, event } => self.received(now_us, *watcher, *member, event)?,

@@ -12,7 +12,8 @@ const SILENCE_US: u64 = 60_000_000;
 pub(super) fn ask(site: &mut Site, peer: u64, question: Question) {
     let (from, to) = (question.asker, site.home_of(peer));
     // A peer of another history would refuse the request.
-    let is_kin = !site.is_operated() || site.connected_ms(from).contains_key(&peer);
+    let is_kin = site.history_of(from).is_some_and(|it| site.history_of(to) == Some(it))
+        || site.connected_ms(from).contains_key(&peer);
     if is_kin
         && site.is_up(to)
         && site.id_at(to) == peer

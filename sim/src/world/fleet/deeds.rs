@@ -6,6 +6,7 @@ use lockstep_core::member::raft::Role;
 use lockstep_core::member::raft::Status;
 use lockstep_core::member::ready::Awaited;
 use lockstep_core::member::repair::Cause;
+use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::clock::Instant;
 use lockstep_core::sometimes;
 use lockstep_proto::raftpb::MessageType::{MsgApp, MsgAppResp, MsgHeartbeat, MsgSnap, MsgVote, MsgVoteResp};
@@ -253,6 +254,11 @@ impl Scene<'_> {
     fn boots(&mut self, at: u64, forces: bool) -> Option<()> {
         let (now, (local, status)) = (self.now, self.running(at).map(|it| (it.local, it.status()))?);
         self.say(at, format_args!("starts as {:x} of cluster {:x}", local.member_id, local.cluster_id));
+        // The boot may have finished the installation of a snapshot.
+        let leader = self.hosts[&at].process.leader.clone();
+        if self.hosts[&at].volume.truth.past == Past::Empty && self.running(at)?.view().rev() > 1 {
+            self.judge(at, |ledger, truth| ledger.copies(truth, &leader));
+        }
         let host = self.host(at);
         (host.process, host.steady_since) = (Process { jobs: Jobs::new(now, &status), ..Process::default() }, now);
 

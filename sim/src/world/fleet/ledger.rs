@@ -270,7 +270,10 @@ impl Ledger {
         }
         let (beginning, index) = (self.beginning(&truth.past).clone(), self.lineages.len());
         let root = self.lineage(&truth.past).map_or(index, |former| former.root);
-        let acknowledged = truth.writes.iter().map(|number| (*number, 0)).collect();
+        // After an amnesia, a leader may have overwritten entries that the volume once had.
+        let former = self.lineage(&truth.past);
+        let kept = truth.writes.iter().filter(|number| former.as_ref().is_none_or(|former| former.keeps(**number)));
+        let acknowledged = kept.map(|number| (*number, 0)).collect();
         self.lineages.push(Lineage {
             beginning,
             root,

@@ -168,7 +168,17 @@ impl Scene<'_> {
         }
         let is_fit = |member: &&Member| self.is_fit(member, index);
         sometimes!("judged: fleet's sound majority serves");
-        if let Some(at) = fit.iter().copied().map(home).find(|at| !self.serves(*at)) {
+        // Otherwise nobody can send a snapshot, and the check before a removal must refuse: the files that would be given
+        // up may be the last copy.
+        let has_source = fit.iter().any(|voter| !self.hosts[&home(voter)].volume.truth.lacks_values);
+        let lacks_snapshot = |at: u64| {
+            let leader = self.leader_of(at).filter(|_| !has_source);
+            leader
+                .zip(self.running(at))
+                .is_some_and(|(leader, own)| own.status().last_index < leader.member.log_first())
+        };
+        let is_idle = |at: &u64| !self.serves(*at) && !lacks_snapshot(*at);
+        if let Some(at) = fit.iter().copied().map(home).find(is_idle) {
             return Some((at, "a sound majority does not serve"));
         }
 
@@ -176,7 +186,7 @@ impl Scene<'_> {
             |member: &&Member| lineage.replicas.contains(&member.id) && self.site.has_replica_flag(home(member));
         let replicas = Vec::from_iter(lineage.members.1.iter().filter(|member| member.is_learner).filter(is_replica));
         sometimes!(replicas.iter().any(is_fit), "judged: fleet's replica serves");
-        if let Some(at) = replicas.iter().copied().filter(is_fit).map(home).find(|at| !self.serves(*at)) {
+        if let Some(at) = replicas.iter().copied().filter(is_fit).map(home).find(is_idle) {
             return Some((at, "a replica does not serve"));
         }
 
@@ -190,8 +200,6 @@ impl Scene<'_> {
             return Some((home(member), "a member with a sound log fetches no store"));
         }
 
-        // Otherwise the check before a removal must refuse: the files that would be given up may be the last copy.
-        let has_source = fit.iter().any(|voter| !self.hosts[&home(voter)].volume.truth.lacks_values);
         let can_rejoin = |at: &u64| {
             let host = &self.hosts[at];
             let is_only_one = unfit.iter().all(|voter| home(voter) == *at);

@@ -37,7 +37,8 @@ impl Naming {
     /// Replaces the IDs in a text by the numbers of their machines.
     pub(in crate::world) fn by_machines(&self, text: String) -> String {
         let Naming::Flags { homes, .. } = self else { return text };
-        homes.iter().fold(text, |text, (id, at)| text.replace(&id.to_string(), &at.to_string()))
+        let spellings = homes.iter().flat_map(|(id, at)| [(id.to_string(), at), (format!("{id:x}"), at)]);
+        spellings.fold(text, |text, (id, at)| text.replace(&id, &at.to_string()))
     }
 
     pub(in crate::world) fn note_home(&mut self, id: u64, at: u64) {

@@ -42,23 +42,10 @@ impl Wiped {
             Seen::Within { fact: Fact::WipedIsUnknown | Fact::WipedHears { .. } | Fact::Repair(_), .. } => false,
             // The request of an earlier process may reach the bucket late.
             Seen::Within { fact: Fact::Archiver(ArchiverFact::Removed(_) | ArchiverFact::Lost(_)), .. } => false,
-            Seen::Booted { member, .. }
-            | Seen::Within { member, .. }
-            | Seen::Ended { member }
-            | Seen::Persist { member, .. }
-            | Seen::Synced { member, .. }
-            | Seen::Committed { member, .. }
-            | Seen::Replaced { member, .. }
-            | Seen::Published { member, .. }
-            | Seen::Members { member, .. }
-            | Seen::Alarms { member, .. }
-            | Seen::Stored { member, .. }
-            | Seen::Queued { member, .. }
-            | Seen::Turn { member, .. }
-            | Seen::V2Tree { member, .. } => is_wiped(*member),
+            Seen::Lost { .. } | Seen::Watch { .. } | Seen::Asked { .. } | Seen::Answered { .. } => false,
             Seen::Stepped { status, .. } => is_wiped(status.id),
             Seen::Sent { message, .. } => is_wiped(message.from()),
-            _ => false,
+            _ => !self.members.is_empty() && seen.clone().member_mut().is_some_and(|member| is_wiped(*member)),
         }
     }
 }
