@@ -14,6 +14,7 @@ use lockstep_core::member::membership::{Membership, reconfigure};
 use lockstep_core::member::{apply, queue, watch};
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{AlarmMember, WatchRequest};
+use lockstep_proto::mvccpb::KeyValue;
 use lockstep_proto::raftpb::MessageType;
 
 use crate::ops::LockOp;
@@ -63,7 +64,12 @@ pub enum Fact<'a> {
         number: u64,
         create_revision: i64,
     },
-    /// The operation `number` begins a call of `Lock` or `Campaign`.
+    /// The call of `Observe` that this operation has begun is told of a leader, or has ended.
+    Observed {
+        number: u64,
+        leader: Option<&'a KeyValue>,
+    },
+    /// The operation `number` begins a call of `Lock`, `Campaign` or `Observe`.
     CallBegins {
         number: u64,
         ask: &'a LockOp,

@@ -15,6 +15,7 @@ pub(crate) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub(crate) const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 pub(crate) const LOCK: &str = "/v3lockpb.Lock/Lock";
+pub(crate) const OBSERVE: &str = "/v3electionpb.Election/Observe";
 pub(crate) const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
 
 /// The path and the message of the call that leads to this entry.

@@ -292,7 +292,7 @@ knobs! {
     /// otherwise another checker could object to the same bug earlier, and the named ones would never be tested.
     named_checkers_only = 0,
     /// If this is not 0, only the checkers that judge what clients can see take part, and there are no audits.
-    /// `--checkers clients` sets it. A run with an operator ignores it.
+    /// `--checkers clients` sets it. With an operator, the checker `operators` stays.
     client_checkers_only = 0,
 }
 

@@ -16,7 +16,6 @@
 //! member    one member: its stages, and the server's tasks    member/
 //! grpc      operations as the messages of etcd's API          grpc.rs
 //! quiet     a cluster for tests of a single failure           quiet_cluster.rs
-//! scripted  a cluster that only a script drives               scripted_cluster.rs   (tests/core/scripts)
 //! scenario  runs as text files, and their minimization        scenario/ words.rs shrink/
 //! director  loads, roles, conditions and expectations         director/
 //! figures   the availability of a run                         figures/
@@ -88,7 +87,8 @@ pub mod program;
 pub mod quiet_cluster;
 pub mod random;
 pub mod report;
-pub(crate) mod requests;
+#[doc(hidden)]
+pub mod requests;
 #[doc(hidden)]
 pub mod restored;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods)]
@@ -97,8 +97,7 @@ pub mod runner;
 #[doc(hidden)]
 pub mod sandbox;
 pub mod scenario;
-#[doc(hidden)]
-pub mod scripted_cluster;
+
 #[doc(hidden)]
 pub mod shrink;
 #[doc(hidden)]

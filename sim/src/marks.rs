@@ -359,6 +359,7 @@ pub(crate) const RULES: &[&str] = &[
     "judged: upkeep of the archive after a wrong clock",
     "judged: broken chain is replaced",
     "judged: all rows of a mended store",
+    "judged: observer of an election",
     "judged: time of a repair",
     "judged: damaged leader hands over",
     "judged: term and log under a fetched store",

@@ -143,11 +143,11 @@ pub fn reply(result: &Result<Response, EtcdError>) -> String {
     format!("{name} rev:{}", header.as_ref().map_or(0, |h| h.revision))
 }
 
-pub(crate) fn hard_state(state: &HardState) -> String {
+pub fn hard_state(state: &HardState) -> String {
     format!("Term:{} Vote:{:x} Commit:{}", state.term(), state.vote(), state.commit())
 }
 
-pub(crate) fn persist(persist: &Persist) -> String {
+pub fn persist(persist: &Persist) -> String {
     let mut out = format!("#{} {}", persist.number, hard_state(&persist.hard_state));
     if let Some(mark) = persist.snapshot {
         push(&mut out, format_args!(" Snapshot:{}/{}", mark.term, mark.index));

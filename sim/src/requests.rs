@@ -11,11 +11,12 @@ use lockstep_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest,
     TxnResponse, request_op, response_op,
 };
+use lockstep_proto::etcdserverpb::{Compare, compare};
 use lockstep_proto::mvccpb::KeyValue;
 
 use crate::history::{Operation, Outcome};
 use crate::ops::{ApiAnswer, OpAnswer};
-use crate::scripted_cluster::{self, bytes, holds};
+
 use crate::words::text;
 
 impl Operation {
@@ -30,7 +31,7 @@ impl Operation {
             // These requests depend on what the client has learned from earlier responses, or on the member's clock.
             // `crate::world` keeps that knowledge, and builds them.
             Operation::Watch(_) | Operation::Lock(_) | Operation::V2(_) => None,
-            Operation::Put { key, value } => Some(scripted_cluster::put(key, value)),
+            Operation::Put { key, value } => Some(put(key, value)),
             Operation::Delete { key } => {
                 let delete = DeleteRangeRequest { key: bytes(key), prev_kv: true, ..Default::default() };
                 Some(InternalRaftRequest { delete_range: Some(delete), ..Default::default() })
@@ -157,4 +158,29 @@ fn value_of(kvs: &[KeyValue]) -> Option<String> {
 
 fn revision(header: &Option<ResponseHeader>) -> i64 {
     header.as_ref().expect("every response of the apply machine has a header").revision
+}
+
+/// The request that a member proposes for a put.
+pub fn put(key: &str, value: &str) -> InternalRaftRequest {
+    let put = PutRequest { key: bytes(key), value: bytes(value), ..Default::default() };
+    InternalRaftRequest { put: Some(put), ..Default::default() }
+}
+
+/// The condition that `key` has this value. `None` stands for a key that must not exist, so its version must be 0.
+pub fn holds(key: &str, value: Option<&str>) -> Compare {
+    let (target, operand) = match value {
+        Some(value) => (compare::CompareTarget::Value, compare::TargetUnion::Value(bytes(value))),
+        None => (compare::CompareTarget::Version, compare::TargetUnion::Version(0)),
+    };
+    Compare {
+        result: compare::CompareResult::Equal as i32,
+        target: target as i32,
+        key: bytes(key),
+        target_union: Some(operand),
+        ..Default::default()
+    }
+}
+
+pub fn bytes(text: &str) -> bytes::Bytes {
+    text.as_bytes().to_vec().into()
 }

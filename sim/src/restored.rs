@@ -20,7 +20,7 @@ use crate::disk::MemDisk;
 use crate::knobs::Knobs;
 use crate::member::{Setup, SimMember};
 use crate::quiet_cluster::QuietCluster;
-use crate::scripted_cluster::put;
+use crate::requests::put;
 
 /// The prefix of all keys in the snapshot. No workload uses it.
 pub const PREFIX: &str = "saved/";

@@ -20,7 +20,7 @@ use lockstep_sim::history::{Operation, Outcome};
 use lockstep_sim::knobs::Knobs;
 use lockstep_sim::member::Setup;
 use lockstep_sim::quiet_cluster::QuietCluster;
-use lockstep_sim::scripted_cluster::put;
+use lockstep_sim::requests::put;
 use prost::Message;
 
 /// What a checker must report.
@@ -282,93 +282,9 @@ const STATES: &[Case] = &[
     ("applied-hash", "boot 2 1/1 hard:1/0/1 [a*62=1]; publish 2 [a*62=1]; publish 1 [a*62=1]", Nothing),
     ("hash-kv", "rest 1 [a=1 b=2] commit:4; rest 2 [a=1 b=2] commit:4; rest 3 [a=1 b=2] commit:4", Nothing),
     ("hash-kv", "rest 1 [a=1 b=2] commit:4; rest 2 [a=1 b=3] commit:4", This("different hashes at rest", "member: 2")),
-    (
-        "revisions",
-        "publish 1 [a=1]; ask #1 c1 1 put b 2; publish 1 [a=1 b=2]; done #1 rev:3; boot 1 1/1 hard:1/0/1 [a=1]",
-        Nothing,
-    ),
-    ("revisions", "publish 1 [a=1 b=2]; publish 1 [a=1]", This("revision went back", "index 3")),
-    (
-        "revisions",
-        "publish 1 [a=1 b=2]; boot 1 1/1 hard:1/0/1 [-a -a -a -a]",
-        This("revision went back over a restart", "is at revision 1, but at index 4 the revision was already 3"),
-    ),
-    (
-        "revisions",
-        "publish 1 [a=1]; ask #1 c1 1 put b 2; done #1 rev:3",
-        This("answered before it was applied", "nothing newer than 2"),
-    ),
-    (
-        "revisions",
-        "publish 1 [a=1 b=2]; ask #1 c1 1 get a; read #1 rev:3 a=1; ask #2 c1 1 get a serializable; read #2 rev:2 a=1",
-        This("a client's revision went back", "operations: 2"),
-    ),
-    (
-        "revisions",
-        "publish 1 [a=1 b=2]; ask #1 c1 1 get a; read #1 rev:3 a=1; ask #2 c2 1 get a serializable; read #2 rev:2 a=1",
-        Nothing,
-    ),
-    (
-        "revisions",
-        "publish 1 [a=1]; ask #1 c1 1 put a 1; ask #2 c2 1 put a 2; done #1 rev:2; done #2 rev:2",
-        This("two writes at one revision", "operations: 1 2"),
-    ),
 ];
 
 const CLIENTS: &[Case] = &[
-    (
-        "durability",
-        "boot 1 1/1 hard:1/0/1; boot 2 1/1 hard:1/0/1; boot 3 1/1 hard:1/0/1; ask #1 c1 1 put a 1
-         persist 1 #1 2/1/1 2/2 2/3=a; persist 2 #1 2/1/1 2/2 2/3=a; sync 1 #1; sync 2 #1
-         commit 1 1/1 2/2 2/3=a; publish 1 [a=1]; done #1 rev:2
-         boot 2 1/1 2/2 2/3=a hard:2/1/1; boot 3 1/1 hard:1/0/1; rest 1 [a=1] commit:3",
-        Nothing,
-    ),
-    (
-        "durability",
-        "boot 1 1/1 hard:1/0/1; boot 2 1/1 hard:1/0/1; boot 3 1/1 hard:1/0/1; ask #1 c1 1 put a 1
-         persist 1 #1 2/1/1 2/2 2/3=a; persist 2 #1 2/1/1 2/2 2/3=a; sync 1 #1; sync 2 #1
-         commit 1 1/1 2/2 2/3=a; publish 1 [a=1]; done #1 rev:2; boot 2 1/1 2/2 hard:2/1/1",
-        This("acknowledged write lost", "member 2 had synced entry 2/3"),
-    ),
-    (
-        "durability",
-        "boot 1 1/1 hard:1/0/1; boot 2 1/1 hard:1/0/1; boot 3 1/1 hard:1/0/1; ask #1 c1 1 put a 1
-         persist 1 #1 2/1/1 2/2 2/3=a; persist 2 #1 2/1/1 2/2 2/3=a; sync 1 #1
-         commit 1 1/1 2/2 2/3=a; publish 1 [a=1]; done #1 rev:2; boot 2 1/1 2/2 hard:2/1/1",
-        This("acknowledged write lost", "held by [1] only; operation 1"),
-    ),
-    ("durability", "boot 1 2/7 hard:2/0/1 [a=1]", This("hole between store and log", "begins at 7")),
-    (
-        "durability",
-        "ask #1 c1 1 put a 1; done #1 rev:2; rest 1 [b=2] commit:3",
-        This("acknowledged write lost", "a is not there at member 1; operation 1 of client 1"),
-    ),
-    (
-        "durability",
-        "ask #1 c1 1 put a 1; done #1 rev:2; ask #2 c2 1 put b 2; done #2 rev:3; rest 1 [a=1 a=2] commit:4",
-        This("acknowledged write lost", "b is not there"),
-    ),
-    (
-        "durability",
-        "ask #1 c1 1 put a 1; done #1 rev:2; ask #2 c2 1 delete a; unknown #2; rest 1 [a=1 -a] commit:4",
-        Nothing,
-    ),
-    (
-        "durability",
-        "ask #1 c1 1 put a 1; done #1 rev:2; ask #2 c2 1 delete a; done #2 rev:3 a=1; rest 1 [a=1 b=1] commit:4",
-        This("acknowledged write lost", "has mod revision 2"),
-    ),
-    (
-        "durability",
-        "ask #1 c1 1 put a 1; done #1 rev:2; ask #2 c2 1 put a 2; done #2 rev:3; rest 1 [a=1 a=3] commit:4",
-        This("acknowledged write lost", "rows of revision 3"),
-    ),
-    (
-        "durability",
-        "ask #1 c1 1 put a 1; done #1 rev:2; ask #2 c2 1 put a 2; done #2 rev:3; rest 1 [a=1 a=2 compact:3] commit:5",
-        Nothing,
-    ),
     (
         "stale-reads",
         "ask #1 c1 1 put a 1; ask #2 c2 1 get a; read #2 rev:1 a; done #1 rev:2; ask #3 c2 1 get a; read #3 rev:2 a=1

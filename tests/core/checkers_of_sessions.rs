@@ -22,7 +22,7 @@ use lockstep_sim::knobs::Knobs;
 use lockstep_sim::member::{Setup, header};
 use lockstep_sim::ops::{OpAnswer, WatchOp};
 use lockstep_sim::quiet_cluster::QuietCluster;
-use lockstep_sim::scripted_cluster::put;
+use lockstep_sim::requests::put;
 use prost::Message;
 
 /// A script, the `place` of the expected objection, and a part of its `story`. The last two are empty if the checker

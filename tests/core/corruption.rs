@@ -15,7 +15,7 @@ use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, InternalRaftRequest};
 use lockstep_sim::disk::{FailedSync, Loss, MemDisk};
 use lockstep_sim::member::{Event, Setup, SimMember};
-use lockstep_sim::scripted_cluster::put;
+use lockstep_sim::requests::put;
 use lockstep_testing::soak;
 
 const STORE: &str = "member/snap/db";

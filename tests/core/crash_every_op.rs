@@ -12,7 +12,7 @@ use lockstep_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 use lockstep_sim::disk::{Loss, chance};
 use lockstep_sim::member::Setup;
 use lockstep_sim::quiet_cluster::QuietCluster;
-use lockstep_sim::scripted_cluster::put;
+use lockstep_sim::requests::put;
 use lockstep_testing::soak;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};

@@ -41,6 +41,7 @@ mod repair;
 mod replays;
 mod replicas;
 mod scenarios;
+mod scripted_cluster;
 mod scripts;
 mod search;
 mod simulation;

@@ -230,6 +230,11 @@ fn a_member_that_has_just_rejoined_gets_a_store() {
 }
 
 #[test]
+fn a_replica_whose_volume_returns_late_rejoins() {
+    check("7s replica 4; 10s unmount 4; 17s mount 4", "4 puts its files aside");
+}
+
+#[test]
 fn a_volume_that_returns_with_a_damaged_store_rejoins() {
     check("3s damage-store 2; 3s unmount 2; 7s mount 2", "2 puts its files aside");
 }
@@ -337,17 +342,33 @@ fn each_promise_of_the_manual_is_judged() {
     for (until_s, acts) in [
         (37, "7s replica 4; 9s image 3; 10s damage-store 2; 14s roll-back 3"),
         (22, "7s replica 4; 10s stop 1,2,3; 13s recover 4; 17s start 1"),
-        (8, "3s save 1; 3s restore 1,2 from 1"),
+        (12, "5s save 1; 7s restore 1,2 from 1"),
         (28, "3s image 1,2,3; 6s roll-back 1,2,3"),
         (14, "3s save 1; 3s restore 1,2,3 from 1; 7s clone 4 from 1; 12s salvage 2 from 1"),
         (23, "3s stop 2,3; 3s force 1; 5s wipe 2,3; 5s add 2; 12s add 3; 19s crash 1"),
         (14, "3s force 1; 5s stop 3; 5s isolate 2; 5s force 2; 9s connect 2"),
     ] {
         let head = format!("members 3\nuntil {until_s}s\ndefaults server\nknob auto_rejoin 1\nknob spares 1");
+        let head = if until_s == 12 { head + "\nwork lease" } else { head };
         let marks = played_for(&format!("{head}\n{}", lines_of(acts)), |report| report.marks).into_keys();
         judged.extend(marks.filter_map(|mark| mark.strip_prefix("judged: ")).filter(|it| it.starts_with("fleet")));
     }
     assert_eq!(Vec::from_iter(judged.symmetric_difference(&listed)), Vec::<&&str>::new());
+}
+
+/// Clients with users, locks and watches go on through a restore, a force and a rollback of all disks.
+#[test]
+fn each_history_has_the_usual_checkers() {
+    let head = "members 3\nuntil 24s\ndefaults server\nknob users 1\nknob archive_ms 500\nknob data_check_ms 2000\n\
+                knob think_most_ms 200\nknob api_server 5\nwork registers watch lock compaction";
+    for acts in
+        ["9s save 1; 12s restore 1,2,3 from 1", "10s stop 2,3; 12s force 1", "9s image 1,2,3; 12s roll-back 1,2,3"]
+    {
+        let trace = played(&format!("{head}\n{}", lines_of(acts)));
+        first_after(&trace, 12_000, "begins history 1");
+        first_after(&trace, 20_000, "acknowledges write");
+        assert!(!trace.contains("is no longer judged"), "{acts}");
+    }
 }
 
 #[test]

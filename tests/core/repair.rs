@@ -25,7 +25,7 @@ use lockstep_core::ports::disk::Disk;
 use lockstep_sim::disk::{Loss, MemDisk};
 use lockstep_sim::member::Setup;
 use lockstep_sim::quiet_cluster::QuietCluster;
-use lockstep_sim::scripted_cluster::put;
+use lockstep_sim::requests::put;
 use lockstep_testing::soak;
 use proptest::prelude::*;
 use prost::Message;

@@ -20,7 +20,7 @@ use lockstep_core::mvcc::HashKv;
 use lockstep_core::ports::clock::Instant;
 use lockstep_proto::etcdserverpb::Attributes;
 use lockstep_proto::raftpb::{Entry, EntryType};
-use lockstep_sim::scripted_cluster::put;
+use lockstep_sim::requests::put;
 use prost::Message;
 
 use crate::entries::{Machine, with_id};

@@ -5,12 +5,12 @@
 //! Each script tests one rule. Run with `RECORD=1` to record the outcomes again, and then review the difference: an
 //! outcome that was never reviewed proves nothing.
 //!
-//! `ScriptedCluster::HELP` in `sim/src/scripted_cluster.rs` lists the commands.
+//! `ScriptedCluster::HELP` in `scripted_cluster/mod.rs` lists the commands.
 
 use std::fmt::Write;
 use std::path::Path;
 
-use lockstep_sim::scripted_cluster::ScriptedCluster;
+use crate::scripted_cluster::ScriptedCluster;
 
 /// Runs one script and compares its outcomes with the recorded ones.
 fn check(name: &str) {
@@ -29,7 +29,7 @@ fn check(name: &str) {
 
 /// Runs the script, and returns it with the current outcomes.
 fn play(script: &str) -> String {
-    let mut cluster = ScriptedCluster::new();
+    let mut cluster = ScriptedCluster::new(None);
     let mut out = String::new();
     let mut commands: Vec<&str> = Vec::new();
     let mut lines = script.lines();

@@ -1,7 +1,7 @@
 //! Checks that alarms are replicated: each member must report exactly the alarms that follow from the log up to the
 //! member's applied index. This must also hold after crashes, snapshots and defragmentations.
 //!
-//! The checker computes the expected alarms from the committed entries. [`super::nospace`] checks what members
+//! The checker computes the expected alarms from the committed entries. The checker `model` knows what members
 //! refuse while an alarm is raised. [`super::hash_kv`] compares the alarms that the members have stored.
 //!
 //! The alarm `CORRUPT` must never be raised: a simulated member whose disk is faulty takes no part in the comparison

@@ -45,6 +45,8 @@ pub(crate) struct AppliedHash {
     /// before the member's newest one, so that the rows after it are compared again.
     looked: PerMember<i64>,
     has_faulty_disk: PerMember<bool>,
+    /// The compact revision with which the history has begun. That of a bump has no row.
+    inherited: i64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +65,7 @@ impl AppliedHash {
             rows: BTreeMap::new(),
             looked: PerMember::default(),
             has_faulty_disk: PerMember::default(),
+            inherited: 0,
         }
     }
 
@@ -105,7 +108,7 @@ impl AppliedHash {
 
     fn oldest_row(&mut self, member: u64, view: &View) -> Result<(), Objection> {
         let main = view.compact_rev();
-        if main <= 1 {
+        if main <= self.inherited.max(1) {
             return Ok(());
         }
         let rows = self.readable(member, view.rows(Revision { main, sub: 0 }, 1))?;
@@ -159,6 +162,10 @@ impl Checker for AppliedHash {
 
     fn see(&mut self, _now_us: u64, seen: &Seen) -> Result<(), Objection> {
         match seen {
+            Seen::Begins { contents, .. } => {
+                self.inherited = contents.compacted;
+                Ok(())
+            }
             Seen::Booted { member, view, .. } => {
                 *self.looked.of(*member) = view.rev() - ROWS_AT_BOOT;
                 self.state(*member, view, false)?;

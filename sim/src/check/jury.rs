@@ -7,7 +7,6 @@ use super::{Checker, Seen, all};
 use crate::facts::Fact;
 use crate::knobs::Knobs;
 use crate::member::{Event, SimMember};
-use crate::scripted_cluster::Onlooker;
 
 pub struct Jury {
     checkers: Vec<Box<dyn Checker>>,
@@ -41,24 +40,23 @@ impl Jury {
         }
         self.made = view.rev();
     }
-}
 
-/// It sees only what concerns Raft. The script must have one cluster, and keep within the fault model.
-impl Onlooker for Jury {
-    fn see_boot(&mut self, booted: &SimMember) {
+    /// This and the next two show only what concerns Raft. There must be one cluster, within the fault model.
+
+    pub fn see_boot(&mut self, booted: &SimMember) {
         let Some(view) = booted.view() else { return };
         let (log, hard_state) =
             (booted.log_entries().expect("a sound log"), booted.log_hard_state().unwrap_or_default());
         self.show(&Seen::Booted { member: booted.id(), first: booted.log_first(), log: &log, hard_state, view: &view });
     }
 
-    fn see_step(&mut self, member: &SimMember) {
+    pub fn see_step(&mut self, member: &SimMember) {
         if let Some(status) = member.status() {
             self.show(&Seen::Stepped { status: &status, voters: &member.voters() });
         }
     }
 
-    fn see_event(&mut self, member: u64, event: &Event) {
+    pub fn see_event(&mut self, member: u64, event: &Event) {
         self.show(&match event {
             Event::Send(message) => Seen::Sent { message, in_time: false },
             Event::Persist(persist) => Seen::Persist { member, persist },

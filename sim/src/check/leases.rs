@@ -76,8 +76,8 @@ struct Lease {
     ttl_ms: u64,
     /// Whether a client has requested the revocation of this lease.
     is_given_up: bool,
-    /// Whether the id was granted again after a revocation.
-    is_reused: bool,
+    /// The id was granted again after a revocation, or a user has revoked it, who may have lacked the right.
+    is_ambiguous: bool,
     /// The newest answered keep-alive or grant.
     promise: Option<Sent>,
     /// The unanswered keep-alives and grants, by kind (`true` for a grant) and number.
@@ -114,6 +114,7 @@ struct Revoked {
 enum Act {
     Grant { lease: i64, ttl_s: i64 },
     Revoke { lease: i64, revoked: Revoked },
+    RevokeAsUser { lease: i64 },
     Alarm(AlarmRequest),
 }
 
@@ -150,7 +151,7 @@ impl Leases {
 
     fn promised(&mut self, id: i64, is_grant: bool, number: u64, ttl_s: i64) -> Result<(), Objection> {
         let leadership = (self.leadership.term, self.leadership.steady_ms);
-        let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_reused) else { return Ok(()) };
+        let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.is_ambiguous) else { return Ok(()) };
         let Some(sent) = lease.open.remove(&(is_grant, number)) else { return Ok(()) };
         if ttl_s <= 0 {
             if lease.exists {
@@ -189,8 +190,10 @@ impl Leases {
     fn told_left(&mut self, number: u64, lease: i64, ttl_s: i64) -> Result<(), Objection> {
         let Some(most_ms) = self.left.remove(&number) else { return Ok(()) };
         // If the lease may have been renewed since this request was sent, the answer may exceed the limit.
-        let is_renewed =
-            self.leases.get(&lease).is_none_or(|known| known.is_reused || known.used_ms == 0 || !known.open.is_empty());
+        let is_renewed = self
+            .leases
+            .get(&lease)
+            .is_none_or(|known| known.is_ambiguous || known.used_ms == 0 || !known.open.is_empty());
         sometimes!(!is_renewed, "time to live answered after time had passed under earlier leaders");
         if ttl_s > 0 && ttl_s as u64 * 1_000 > most_ms && !is_renewed {
             let story = format!(
@@ -224,7 +227,10 @@ impl Leases {
                 self.sequence += 1;
                 let clock = self.clocks.get(&member).copied().unwrap_or_default();
                 let revoked = Revoked { sequence: self.sequence, member, clock, led_ms: self.led_ms };
-                self.entries.insert(place, Act::Revoke { lease: revoke.id, revoked });
+                let lease = revoke.id;
+                let is_root = request.header.is_none_or(|header| ["", "root"].contains(&&*header.username));
+                self.entries
+                    .insert(place, if is_root { Act::Revoke { lease, revoked } } else { Act::RevokeAsUser { lease } });
             }
         }
     }
@@ -239,8 +245,8 @@ impl Leases {
                     let known = self.leases.entry(lease).or_default();
                     if !known.exists {
                         known.exists = true;
-                        known.is_reused = !known.revoked.is_empty();
-                        sometimes!(known.is_reused, "lease id granted again");
+                        known.is_ambiguous |= !known.revoked.is_empty();
+                        sometimes!(!known.revoked.is_empty(), "lease id granted again");
                         known.ttl_ms = ttl_s as u64 * 1_000;
                     }
                 }
@@ -256,6 +262,7 @@ impl Leases {
                         known.judge(lease)?;
                     }
                 }
+                Some(Act::RevokeAsUser { lease }) => self.leases.entry(lease).or_default().is_ambiguous = true,
                 None => {}
             }
         }
@@ -325,7 +332,7 @@ impl Lease {
 
     /// Objects if the lease was revoked before the TTL of its newest answered keep-alive or grant had passed.
     fn judge(&self, id: i64) -> Result<(), Objection> {
-        let (Some(promise), false) = (&self.promise, self.is_given_up || self.is_reused) else { return Ok(()) };
+        let (Some(promise), false) = (&self.promise, self.is_given_up || self.is_ambiguous) else { return Ok(()) };
         for revoked in self.revoked.iter().filter(|revoked| revoked.sequence > promise.sequence) {
             let sent = promise.clocks.get(&revoked.member).copied().unwrap_or_default();
             // The TTL may also have passed on the clocks of successive leaders together.

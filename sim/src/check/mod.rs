@@ -11,15 +11,13 @@
 //! election safety, votes, hard states        election_safety.rs      Raft 5.2, 5.4.1
 //! log matching, logs after a crash           log_matching.rs         Raft 5.3
 //! leader completeness                        leader_completeness.rs  Raft 5.4.3, figure 8
-//! state machine safety, durable majorities   state_machine_safety.rs Raft 5.4.3, thesis 10.2.1
+//! state machine safety, durable majorities   state_machine_safety.rs Raft 5.4.3, etcd #14370
 //! a proposal takes effect at most once       at_most_once.rs         thesis 6.3
 //! a write that was given up is not sent      withdrawals.rs          the manual
 //! a restored cluster repeats no id           fresh_ids.rs            etcd's pkg/idutil
-//! revisions never decrease                   revisions.rs            etcd #17780
-//! members have the same rows at each index   applied_hash.rs         etcd #13766
+//! members have the same rows at each index   applied_hash.rs         etcd #13766, #17780
 //! members have the same hashes at the end    hash_kv.rs              etcd's corruption check
 //! the sum of a bank's accounts is constant   invariant_sum.rs        Jepsen's bank: partly applied txns
-//! no acknowledged write is lost              durability.rs           etcd #14370
 //! reads are neither stale nor made up        stale_reads.rs          etcd #20418, thesis 6.4
 //! a read index is never outdated             read_index.rs           thesis 6.4
 //! operations are linearizable                linearizability/        Herlihy and Wing; Wing and Gong; Lowe
@@ -36,7 +34,6 @@
 //! users see and do what they have a right to  rights.rs               etcd's CVEs of 2026
 //! the v2 API does what a model of it does    v2/                     etcd 3.4
 //! members have the same alarms               alarm_agreement.rs      etcd's alarms are replicated
-//! no writes while NOSPACE is raised          nospace.rs              etcd's NOSPACE alarm
 //! membership follows from the log            membership.rs           Ongaro 2015, etcd #21694
 //! no rejected appends on a healthy link      appends.rs              etcd 3.7.0 to 3.7.2
 //! every moment of the archive is restorable  archive.rs              gardener/etcd-backup-restore #583
@@ -71,8 +68,7 @@
 //! * The HTTP part of the v2 API is not simulated; clients send the requests that it makes.
 //! * Two members hash the whole store at every 64th index, and ever more rarely beyond 8,192; rows are compared at
 //!   every revision. Between these indexes, other differences are detected only in the rest phase.
-//! * No client calls `Observe`, `Leader`, `Proclaim`, `Resign`, `Unlock` or `LeaseLeases`. No tenant has
-//!   `--max-watches`.
+//! * No client calls `Leader`, `Proclaim`, `Resign`, `Unlock` or `LeaseLeases`. No tenant has `--max-watches`.
 //! * The check for corruption at a start does not run.
 
 use std::collections::BTreeMap;
@@ -117,7 +113,7 @@ pub(crate) mod at_most_once;
 pub mod availability;
 mod contents;
 pub(crate) mod digest;
-pub(crate) mod durability;
+
 pub(crate) mod election_safety;
 pub(crate) mod expected_log;
 pub(crate) mod fairness;
@@ -143,9 +139,9 @@ pub(crate) mod log_matching;
 pub mod membership;
 mod model;
 mod no_leader;
-pub(crate) mod nospace;
+
 mod read_index;
-pub(crate) mod revisions;
+
 pub(crate) mod rights;
 #[doc(hidden)]
 pub mod stale_reads;
@@ -416,7 +412,6 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
     let progress_ms = if knobs.go_clients.is_empty() && knobs.pre_vote > 0 { knobs.core_ms } else { 0 };
     let mut checkers: Vec<Box<dyn Checker>> = vec![
         Box::new(election_safety::ElectionSafety::default()),
-        Box::new(durability::Durability::new(members)),
         Box::new(log_matching::LogMatching::new()),
         Box::new(leader_completeness::LeaderCompleteness::new()),
         Box::new(state_machine_safety::StateMachineSafety::default()),
@@ -424,11 +419,9 @@ pub fn all(knobs: &Knobs) -> Vec<Box<dyn Checker>> {
         Box::new(at_most_once::AtMostOnce::new()),
         Box::new(withdrawals::Withdrawals::new(knobs)),
         Box::new(fresh_ids::FreshIds::default()),
-        Box::new(revisions::Revisions::new()),
         Box::new(applied_hash::AppliedHash::new(knobs.machines())),
         Box::new(hash_kv::HashKvAtRest::new()),
         Box::new(alarm_agreement::AlarmAgreement::default()),
-        Box::new(nospace::Space::new()),
         Box::new(rights::Rights::default()),
         Box::new(stale_reads::StaleReads::new()),
         Box::new(read_index::ReadIndex::new(knobs)),

@@ -128,13 +128,15 @@ impl NoLeader {
         let from_us = if condition == Condition::Faulty { now_us } else { member.leaderless_us.max(member.faulty_us) };
         let has_lost_quorum = member.led_us.is_none() && member.alone_us.max(member.yielded_us) < member.leaderless_us;
         let hold_us = if has_lost_quorum { 0 } else { election_us + 2 * slack_us };
-        for (place, open, bound_us) in [
-            ("request waits for a leader too long", &member.held, hold_us),
-            ("watch stays without a leader", &member.watching, 3 * (election_us + BEAT_US)),
-        ] {
-            if let Some((number, _)) =
-                open.iter().find(|(_, at_us)| now_us > (from_us + bound_us).max(*at_us + 2 * BEAT_US))
-            {
+        let waits = |at_us: u64, until_us: u64| now_us > until_us.max(at_us + 2 * BEAT_US);
+        // For a stream that opens during the election, the time may begin then.
+        let ends_us = |at_us: u64| at_us.clamp(from_us, from_us + election_us + slack_us) + 3 * (election_us + BEAT_US);
+        let request = member.held.iter().find(|(_, at_us)| waits(**at_us, from_us + hold_us));
+        let watcher = member.watching.iter().find(|(_, at_us)| waits(**at_us, ends_us(**at_us)));
+        for (place, open) in
+            [("request waits for a leader too long", request), ("watch stays without a leader", watcher)]
+        {
+            if let Some((number, _)) = open {
                 return object(place, format!("no leader since {} ms, but number {number} is open", from_us / 1_000));
             }
         }

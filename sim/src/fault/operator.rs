@@ -2,9 +2,9 @@
 //!
 //! # Model
 //!
-//! These acts begin new histories, and change the IDs of members. So a run that has one is judged by the *fleet*
-//! (`world/fleet`), and its numbers name machines. An act that changes a volume kills the machine's process first. A
-//! supervisor starts each process again after a second, unless it was stopped by `stop`.
+//! These acts begin new histories, and change the IDs of members. So the numbers of such a run name machines, and
+//! each history has checkers of its own (`world/fleet`). An act that changes a volume kills the machine's process
+//! first. A supervisor starts each process again after a second, unless it was stopped by `stop`.
 //!
 //! Such a run may also have crashes, pauses, slow or hung disks, and links that are cut, slow or lossy. It has no
 //! other events.

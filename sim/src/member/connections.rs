@@ -104,6 +104,11 @@ impl SimServer {
         self.connections.streams.get(&origin).inspect(|it| drop(it.requests.send(framed(&request.encode_to_vec()))));
     }
 
+    /// The client sends no further request on this stream.
+    pub(crate) fn half_close(&mut self, origin: Origin) {
+        self.connections.streams.entry(origin).and_modify(|stream| stream.requests = mpsc::unbounded_channel().0);
+    }
+
     pub(crate) fn read_on(&self, origin: Origin) {
         self.connections.streams.get(&origin).inspect(|stream| stream.has_read.notify_one());
     }

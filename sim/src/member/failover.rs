@@ -38,11 +38,11 @@ impl SimMember {
         self.failover
     }
 
-    pub(crate) fn set_ailment(&mut self, has_ailment: bool) {
+    pub fn set_ailment(&mut self, has_ailment: bool) {
         self.process.iter_mut().for_each(|process| process.consensus.set_ailment(has_ailment));
     }
 
-    pub(crate) fn set_links(&mut self, links: Links) {
+    pub fn set_links(&mut self, links: Links) {
         self.process.iter_mut().for_each(|process| process.consensus.set_links(links.clone()));
     }
 

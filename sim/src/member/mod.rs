@@ -238,7 +238,7 @@ pub struct SimMember {
     pub(crate) commit_wait_ms: u64,
     failover: failover::Flags,
     /// `--replica`.
-    pub(crate) has_replica_flag: bool,
+    pub has_replica_flag: bool,
     /// It announces what the previous release knows.
     pub(crate) is_previous: bool,
     has_slow_transfers: bool,
@@ -362,7 +362,7 @@ impl SimMember {
         self.id
     }
 
-    pub(crate) fn setup(&self) -> &Setup {
+    pub fn setup(&self) -> &Setup {
         &self.setup
     }
 
@@ -582,7 +582,7 @@ impl SimMember {
     }
 
     /// Proposes this member's history, with the name and the client URL of a machine.
-    pub(crate) fn publish(&mut self, machine: u64, expires: Instant) -> Option<u64> {
+    pub fn publish(&mut self, machine: u64, expires: Instant) -> Option<u64> {
         let (name, client_urls) = (format!("m{machine}"), vec![format!("http://m{machine}:2379")]);
         let mut request = generation::publication(self.id, Attributes { name, client_urls }, false);
         self.membership()?.sign(&mut request);
@@ -593,7 +593,7 @@ impl SimMember {
     }
 
     /// Submits a membership change; the response is an [`Event::Reply`] with the returned id.
-    pub(crate) fn propose_conf_change(&mut self, mut change: raftpb::ConfChange, expires: Instant) -> Option<u64> {
+    pub fn propose_conf_change(&mut self, mut change: raftpb::ConfChange, expires: Instant) -> Option<u64> {
         let process = self.process.as_mut()?;
         let id = process.next_id(self.id);
         change.id = Some(id);
@@ -618,7 +618,7 @@ impl SimMember {
         self.process.as_ref().map(Process::status)
     }
 
-    pub(crate) fn standing(&self) -> Option<Standing> {
+    pub fn standing(&self) -> Option<Standing> {
         self.process.as_ref().map(|process| process.consensus.consensus().standing())
     }
 
@@ -691,7 +691,7 @@ impl SimMember {
     }
 
     /// Reads all entries of the write-ahead log.
-    pub(crate) fn log_entries(&self) -> Result<Vec<raftpb::Entry>, wal::Error> {
+    pub fn log_entries(&self) -> Result<Vec<raftpb::Entry>, wal::Error> {
         let Some(process) = &self.process else { return Ok(Vec::new()) };
         let wal = process.log.wal();
         wal.read(wal.first_index(), wal.last_index() + 1, u64::MAX)
@@ -708,7 +708,7 @@ impl SimMember {
     }
 
     /// The newest hard state in the log, whether it is durable or not.
-    pub(crate) fn log_hard_state(&self) -> Option<raftpb::HardState> {
+    pub fn log_hard_state(&self) -> Option<raftpb::HardState> {
         self.process.as_ref().map(|process| process.log.wal().hard_state())
     }
 

@@ -40,7 +40,7 @@ impl SimMember {
     }
 
     /// A further part of a large message of this peer has arrived.
-    pub(crate) fn part_arrived(&mut self, from: u64) {
+    pub fn part_arrived(&mut self, from: u64) {
         self.run(|process, _| process.consensus.part_arrived(from));
     }
 
@@ -114,7 +114,7 @@ impl SimMember {
     }
 
     /// Runs the jobs that the stages have started. Their errors stop nothing, as in a real member.
-    pub(crate) fn run_jobs(&mut self) {
+    pub fn run_jobs(&mut self) {
         self.run(|process, _| {
             for job in std::mem::take(&mut process.jobs) {
                 match job {
@@ -144,7 +144,7 @@ impl SimMember {
     }
 
     /// Runs the first of these that has work: the log, apply, an installation, the jobs. `None` if all are idle.
-    pub(crate) fn work_without_commit(&mut self) -> Option<Vec<Event>> {
+    pub fn work_without_commit(&mut self) -> Option<Vec<Event>> {
         let queues = self.queues();
         if queues.log > 0 || queues.unsynced {
             Some(self.append(usize::MAX).into_iter().chain(self.fsync()).collect())
@@ -159,7 +159,7 @@ impl SimMember {
     }
 
     /// Whether a received snapshot waits for the backend, which may have other messages before it.
-    pub(crate) fn waits_to_install(&self) -> bool {
+    pub fn waits_to_install(&self) -> bool {
         self.process
             .as_ref()
             .is_some_and(|process| process.to_backend.iter().any(|message| matches!(message, ToBackend::Install(_))))

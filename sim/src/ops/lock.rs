@@ -18,6 +18,7 @@
 //! proclaim elect/a 7 2.6                     a txn: if elect/a/7 still has its create revision, put 2.6 in it
 //! exit lock/a 7                              a txn: if lock/a/7 still has its create revision, delete it
 //! observe elect/a                            a linearizable read: which key of elect/a is the oldest?
+//! follow elect/a                             calls Observe, in the background, in place of the client's former call
 //! ```
 
 use std::collections::BTreeMap;
@@ -45,6 +46,7 @@ pub enum LockOp {
     Proclaim { room: String, lease: i64, value: String },
     Exit { room: String, lease: i64 },
     Observe { room: String },
+    Follow { room: String },
     Contend { room: String, lease: i64, value: String },
     Abandon { room: String, lease: i64 },
 }
@@ -59,6 +61,7 @@ impl LockOp {
             | LockOp::Exit { room, .. }
             | LockOp::Contend { room, .. }
             | LockOp::Abandon { room, .. }
+            | LockOp::Follow { room }
             | LockOp::Observe { room } => room,
         }
     }
@@ -77,7 +80,7 @@ impl LockOp {
             | LockOp::Exit { lease, .. }
             | LockOp::Contend { lease, .. }
             | LockOp::Abandon { lease, .. } => Some(*lease),
-            LockOp::Observe { .. } => None,
+            LockOp::Observe { .. } | LockOp::Follow { .. } => None,
         }
     }
 
@@ -91,7 +94,7 @@ impl LockOp {
 
     /// Whether the operation begins or ends a call in the background.
     pub(crate) fn is_call(&self) -> bool {
-        matches!(self, LockOp::Contend { .. } | LockOp::Abandon { .. })
+        matches!(self, LockOp::Contend { .. } | LockOp::Abandon { .. } | LockOp::Follow { .. })
     }
 
     pub(crate) fn is_read(&self) -> bool {
@@ -165,15 +168,15 @@ impl LockOp {
     }
 
     pub fn parse(verb: &str, words: &mut Words) -> Result<Option<LockOp>, String> {
-        if !matches!(verb, "enter" | "await" | "fenced" | "proclaim" | "exit" | "observe" | "contend" | "abandon") {
+        if !"enter await fenced proclaim exit observe follow contend abandon".split(' ').any(|known| known == verb) {
             return Ok(None);
         }
         let room = word(words, "a room")?;
         if !room.starts_with("lock/") && !room.starts_with("elect/") {
             return Err(format!("{room:?} is no room: lock/NAME or elect/NAME"));
         }
-        if verb == "observe" {
-            return Ok(Some(LockOp::Observe { room }));
+        if let "observe" | "follow" = verb {
+            return Ok(Some(if verb == "follow" { LockOp::Follow { room } } else { LockOp::Observe { room } }));
         }
         let lease = super::lease::id(words)?;
         Ok(Some(match verb {
@@ -198,6 +201,7 @@ impl fmt::Display for LockOp {
             LockOp::Fenced { room, lease, value } => write!(out, "fenced {room} {lease} {value}"),
             LockOp::Proclaim { room, lease, value } => write!(out, "proclaim {room} {lease} {value}"),
             LockOp::Exit { room, lease } => write!(out, "exit {room} {lease}"),
+            LockOp::Follow { room } => write!(out, "follow {room}"),
             LockOp::Observe { room } => write!(out, "observe {room}"),
             LockOp::Contend { room, lease, value } if value.is_empty() => write!(out, "contend {room} {lease}"),
             LockOp::Contend { room, lease, value } => write!(out, "contend {room} {lease} {value}"),

@@ -6,7 +6,7 @@
 //! until 20s
 //! defaults server                          the features that a server has on by default
 //! mutation ack-before-fsync                a deliberate bug to switch on
-//! expect fail durability: acknowledged write lost
+//! expect fail stale-reads: stale read
 //! trace 5feceb66...                        the trace hash, if the scenario was recorded
 //! knob delay_us 2000                       a knob whose value differs from Knobs::plain
 //! knob pre_vote 0 at 3                     a knob of some members, with or without a time (crate::fault::knob)

@@ -152,6 +152,7 @@ impl Work for Sessions {
             Move::Fenced => Operation::Lock(LockOp::Fenced { room, lease, value: fresh() }),
             Move::Proclaim => Operation::Lock(LockOp::Proclaim { room, lease, value: fresh() }),
             Move::Exit => Operation::Lock(LockOp::Exit { room, lease }),
+            Move::Observe if random.permille(100) => Operation::Lock(LockOp::Follow { room }),
             Move::Observe => Operation::Lock(LockOp::Observe { room }),
         }
     }

@@ -113,14 +113,13 @@ impl Users {
 
     fn lease(&mut self, client: u64, random: &mut Random, fresh: &mut dyn FnMut() -> String) -> Operation {
         let own = LEASES + client as i64;
+        let any = random.try_pick(&Vec::from_iter(&self.leasing)).map_or(own, |other| LEASES + **other as i64);
         Operation::Lease(match random.below(10) {
             _ if !self.leasing.contains(&client) => LeaseOp::Grant { lease: own, ttl_s: TTL_S },
-            0..4 => LeaseOp::Attach { key: one_of("vault", random), value: fresh(), lease: own },
-            4..6 => LeaseOp::Keep { lease: own, every_us: 500_000 },
-            _ => match self.leasing.iter().nth(random.below(self.leasing.len() as u64) as usize) {
-                Some(other) => LeaseOp::Keys { lease: LEASES + *other as i64 },
-                None => LeaseOp::Keys { lease: own },
-            },
+            0..3 => LeaseOp::Attach { key: one_of("vault", random), value: fresh(), lease: own },
+            3..5 => LeaseOp::Attach { key: one_of("vault", random), value: fresh(), lease: any },
+            5..7 => LeaseOp::Keep { lease: own, every_us: 500_000 },
+            _ => LeaseOp::Keys { lease: any },
         })
     }
 

@@ -14,7 +14,7 @@ use lockstep_core::mvcc::read::{Read, Revision};
 use super::site::{Failure, Site};
 use crate::member::SimMember;
 use crate::quiet_cluster::QuietCluster;
-use crate::scripted_cluster::put;
+use crate::requests::put;
 
 /// The member on the copied disk must become the leader within this number of ticks.
 const PATIENCE_TICKS: usize = 40;

@@ -9,7 +9,7 @@ use super::site::Site;
 use crate::check::fairness::FLOOD_PREFIX as PREFIX;
 use crate::grpc;
 use crate::member::{Caller, Origin};
-use crate::scripted_cluster::put;
+use crate::requests::put;
 
 const ROUND_US: u64 = 1_000_000;
 const DELETES_EVERY: u64 = 4;

@@ -1,5 +1,5 @@
-//! Calls of `Lock` and `Campaign`. A call runs in the background, because it may wait for any time. It ends with its
-//! answer, when its client abandons it, or with the member's process.
+//! Calls of `Lock`, `Campaign` and `Observe`. A call runs in the background, because it may wait for any time. It ends
+//! with its last answer, when its client abandons it, or with the member's process.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use bytes::Bytes;
 use lockstep_core::member::ops::revision_of;
 use lockstep_core::member::queue::Request;
 use lockstep_proto::v3electionpb::{CampaignRequest, CampaignResponse};
+use lockstep_proto::v3electionpb::{LeaderRequest, LeaderResponse};
 use lockstep_proto::v3lockpb::{LockRequest, LockResponse};
 use prost::Message;
 
@@ -32,7 +33,7 @@ struct LockCall {
 }
 
 impl LockCalls {
-    /// Executes `contend` and `abandon`.
+    /// Executes `contend`, `follow` and `abandon`.
     pub(super) fn ask_lock(
         &mut self,
         site: &mut Site,
@@ -42,21 +43,32 @@ impl LockCalls {
         ask: &LockOp,
     ) -> Result<(), Failure> {
         clients.answered(site, client, Outcome::Answer { revision: 0, answer: OpAnswer::Sent })?;
-        let LockOp::Contend { room, lease, value } = ask.clone() else {
-            for (number, call) in self.0.extract_if(.., |_, call| call.client == client && call.ask.key() == ask.key())
-            {
-                site.at_server(call.member, |server| server.hang_up(Origin::Contender(number)));
+        let (origin, caller) = (Origin::Contender(number), clients.caller(client));
+        let is_ended = |call: &LockCall| call.client == client && call.ask.key() == ask.key();
+        for (number, call) in self.0.extract_if(.., |_, call| !matches!(ask, LockOp::Contend { .. }) && is_ended(call))
+        {
+            site.at_server(call.member, |server| server.hang_up(Origin::Contender(number)));
+            site.tell(call.member, Fact::Observed { number, leader: None });
+        }
+        match ask.clone() {
+            LockOp::Contend { room, lease, value } => {
+                let (path, message) = match ask.is_election() {
+                    true => (
+                        grpc::CAMPAIGN,
+                        CampaignRequest { name: room.into(), lease, value: value.into() }.encode_to_vec(),
+                    ),
+                    false => (grpc::LOCK, LockRequest { name: room.into(), lease }.encode_to_vec()),
+                };
+                site.at_server(member, |server| server.call(origin, &caller, path, message.into()));
             }
-            return Ok(());
-        };
-        let (path, message) = match ask.is_election() {
-            true => (grpc::CAMPAIGN, CampaignRequest { name: room.into(), lease, value: value.into() }.encode_to_vec()),
-            false => (grpc::LOCK, LockRequest { name: room.into(), lease }.encode_to_vec()),
-        };
+            LockOp::Follow { room } => site.at_server(member, |server| {
+                server.open(origin, &caller, grpc::OBSERVE);
+                server.send(origin, &LeaderRequest { name: room.into() });
+                server.half_close(origin);
+            }),
+            _ => return Ok(()),
+        }
         site.tell(member, Fact::CallBegins { number, ask });
-        site.at_server(member, |server| {
-            server.call(Origin::Contender(number), &clients.caller(client), path, message.into())
-        });
         self.0.insert(number, LockCall { client, ask: ask.clone(), member, create_revision: 0 });
         Ok(())
     }
@@ -71,6 +83,18 @@ impl LockCalls {
         if let Some(Request::Txn(_) | Request::Range(_)) = effects.request {
             site.delay(member, task);
         }
+    }
+
+    /// A member tells an observer of these leaders.
+    pub(super) fn observed(&self, site: &mut Site, member: u64, number: u64, answers: Vec<Bytes>) {
+        for LeaderResponse { kv, .. } in answers.into_iter().map(grpc::decode) {
+            site.say(&format!(
+                "#{number} hears of the leader of revision {}",
+                kv.as_ref().map_or(0, |kv| kv.mod_revision)
+            ));
+            site.tell(member, Fact::Observed { number, leader: kv.as_ref() });
+        }
+        site.at_server(member, |server| server.read_on(Origin::Contender(number)));
     }
 
     /// The process of this member has ended, and its calls with it.
@@ -90,6 +114,7 @@ impl LockCalls {
         answer: Result<Bytes, &str>,
     ) -> Result<(), Failure> {
         let Some(LockCall { client, ask, member, mut create_revision }) = self.0.remove(&number) else { return Ok(()) };
+        site.tell(member, Fact::Observed { number, leader: None });
         let revision = answer.map(|message| {
             if !ask.is_election() {
                 return revision_of(&grpc::decode::<LockResponse>(message).header);

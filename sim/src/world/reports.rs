@@ -91,6 +91,13 @@ impl Simulation {
                 number,
                 answer.as_ref().cloned().map_err(|status| status.message()),
             ),
+            (Origin::Contender(number), Told::End(end)) => {
+                self.lock_calls.answered(site, clients, number, Err(end.message()))
+            }
+            (Origin::Contender(number), Told::Messages(answers)) => {
+                self.lock_calls.observed(site, member, number, answers);
+                Ok(())
+            }
             (Origin::WatchStream(stream), told) => self.watches.told(site, clients, stream, told),
             (Origin::KeepAliveStream(stream), told) => self.keep_alives.told(site, clients, stream, told),
             (Origin::Contender(_) | Origin::Flood(_) | Origin::Member, _) => Ok(()),

@@ -108,7 +108,7 @@ rows! {
     WipedMemberUnguarded "wiped-member-unguarded" {
         about: "a wiped member that finds no peer at boot takes part as if it were new",
         source: "an earlier version of Lockstep",
-        checkers: &["durability", "linearizability", "stale-reads", "revisions"],
+        checkers: &["linearizability", "stale-reads"],
         trigger: &["wipe"],
         members: 3,
         knobs: [("clients", 8), ("think_most_ms", 50), ("fault_every_ms", 500), ("fault_most_ms", 3_000),

@@ -72,7 +72,7 @@ rows! {
     SegmentNameNotSynced "segment-name-not-synced" {
         about: "the log continues in a segment whose directory entry is not durable",
         source: "ALICE, OSDI '14: directory entries need an fsync of their own",
-        checkers: &["process", "log-matching", "durability", "linearizability"],
+        checkers: &["process", "log-matching", "linearizability"],
         trigger: POWER,
         knobs: [("segment_bytes", 4_096)],
     }

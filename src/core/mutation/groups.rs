@@ -7,13 +7,11 @@ pub(crate) const LOST: &[&str] = &[
     "state-machine-safety",
     "leader-completeness",
     "log-matching",
-    "durability",
     "linearizability",
     "stale-reads",
     "invariant-sum",
     "applied-hash",
     "hash-kv",
-    "revisions",
     "process",
     "panic",
 ];
@@ -24,7 +22,6 @@ pub(crate) const TWO_LEADERS: &[&str] = &[
     "state-machine-safety",
     "leader-completeness",
     "log-matching",
-    "durability",
     "linearizability",
     "applied-hash",
     "hash-kv",
@@ -32,21 +29,11 @@ pub(crate) const TWO_LEADERS: &[&str] = &[
 ];
 
 /// Checkers that can find a bug by which members that have applied the same entries have different states.
-pub(crate) const DIVERGED: &[&str] = &[
-    "applied-hash",
-    "hash-kv",
-    "durability",
-    "linearizability",
-    "stale-reads",
-    "invariant-sum",
-    "revisions",
-    "process",
-    "panic",
-];
+pub(crate) const DIVERGED: &[&str] =
+    &["applied-hash", "hash-kv", "linearizability", "stale-reads", "invariant-sum", "process", "panic"];
 
 /// Checkers that can find a bug by which a member serves values that were never written to its store.
-pub(crate) const CORRUPTED: &[&str] =
-    &["applied-hash", "hash-kv", "durability", "linearizability", "stale-reads", "invariant-sum", "revisions"];
+pub(crate) const CORRUPTED: &[&str] = &["applied-hash", "hash-kv", "linearizability", "stale-reads", "invariant-sum"];
 
 /// Checkers that can find a bug by which a linearizable read misses an acknowledged write.
 pub(crate) const STALE: &[&str] = &["linearizability", "stale-reads"];
@@ -57,7 +44,7 @@ pub(crate) const UNCONFIRMED: &[&str] = &joined::<{ STALE.len() + 1 }>(STALE, &[
 /// Checkers that can find the loss of data that was acknowledged to a client, or by a member to its leader. The loss
 /// shows in what clients read, or when the member restarts.
 pub(crate) const FORGOTTEN: &[&str] =
-    &["durability", "linearizability", "stale-reads", "invariant-sum", "revisions", "process", "panic"];
+    &["state-machine-safety", "log-matching", "linearizability", "stale-reads", "invariant-sum", "process", "panic"];
 
 /// Many requests of several users.
 pub(crate) const USERS: [(&str, u64); 3] = [("users", 1), ("clients", 8), ("think_most_ms", 50)];

@@ -107,7 +107,7 @@ rows! {
     ReplyBeforeCommit "reply-before-commit" {
         about: "a client is answered when its put is in the leader's log",
         source: "no known report",
-        checkers: &["revisions", "linearizability", "stale-reads", "durability"],
+        checkers: &["linearizability", "stale-reads"],
         trigger: &[],
         knobs: [],
     }
@@ -116,7 +116,7 @@ rows! {
     ProposalTwice "proposal-twice" {
         about: "a duplicated proposal is accepted again",
         source: "a MsgProp carries nothing that identifies it",
-        checkers: &["at-most-once", "linearizability", "stale-reads", "invariant-sum", "revisions"],
+        checkers: &["at-most-once", "linearizability", "stale-reads", "invariant-sum"],
         trigger: &["duplicate", "repeat"],
         knobs: [("propose_again", 0)],
     }
@@ -127,7 +127,7 @@ rows! {
     RequestIdsShared "request-ids-shared" {
         about: "two members make the same request ids",
         source: "an earlier version of Lockstep",
-        checkers: &["at-most-once", "linearizability", "stale-reads", "revisions", "durability"],
+        checkers: &["at-most-once", "linearizability", "stale-reads"],
         trigger: &[],
         knobs: [],
     }

@@ -51,7 +51,7 @@ rows! {
     AlarmIgnored "alarm-ignored" {
         about: "requests that need space are applied despite the NOSPACE alarm",
         source: "etcd prevents it with its capped applier",
-        checkers: &["space"],
+        checkers: &["model"],
         trigger: &[],
         knobs: [("quota_bytes", 20_000)],
     }
@@ -60,7 +60,7 @@ rows! {
     AlarmForgotten "alarm-forgotten" {
         about: "raised alarms are not loaded from the store",
         source: "etcd prevents it by restoring alarms from the store",
-        checkers: &["alarm-agreement", "space", "applied-hash"],
+        checkers: &["alarm-agreement", "model", "applied-hash"],
         trigger: BOOTS,
         knobs: [("quota_bytes", 20_000)],
     }
@@ -89,7 +89,7 @@ rows! {
     EpochReused "epoch-reused" {
         about: "the boot epoch is the same after every restart",
         source: "etcd prevents it with a boot time in its request ids (pkg/idutil)",
-        checkers: &["linearizability", "stale-reads", "revisions", "at-most-once", "durability", "progress"],
+        checkers: &["linearizability", "stale-reads", "at-most-once", "progress"],
         trigger: RESTARTS,
         knobs: [],
     }
@@ -109,7 +109,7 @@ rows! {
     LogReleasedTooFar "log-released-too-far" {
         about: "the log is released beyond what the store holds durably",
         source: "Raft section 7: only a complete snapshot replaces entries",
-        checkers: &["process", "durability"],
+        checkers: &["process"],
         trigger: RESTARTS,
         knobs: [("log_slack_entries", 0), ("segment_bytes", 4_096), ("store_commit_ms", 5_000)],
     }
@@ -119,7 +119,7 @@ rows! {
     StoreAheadOfLog "store-ahead-of-log" {
         about: "the store commits entries that are not durable in the member's log",
         source: "raft-rs 0.7 prevents it by applying only persisted entries",
-        checkers: &["process", "durability"],
+        checkers: &["process"],
         trigger: RESTARTS,
         knobs: [("store_commit_ms", 100), ("slow_fsync_permille", 100), ("slow_fsync_most_us", 500_000)],
     }
@@ -129,7 +129,7 @@ rows! {
     InstalledBeforeLog "installed-before-log" {
         about: "a received snapshot is installed before the log has recorded it durably",
         source: "etcd's failpoints between the WAL's snapshot record and the snapshot file",
-        checkers: &["process", "durability"],
+        checkers: &["process"],
         trigger: ABSENCES,
         knobs: [("log_slack_entries", 0), ("log_catch_up_entries", 0), ("store_commit_ms", 100), ("fsync_us", 8_000),
             ("slow_fsync_permille", 100), ("slow_fsync_most_us", 500_000), ("fault_every_ms", 500)],
@@ -141,7 +141,7 @@ rows! {
     ReceivedNameNotSynced "received-name-not-synced" {
         about: "the directory is not synced after a received snapshot is renamed",
         source: "etcd #22340: panic after a power cut, fixed in 3.7.2",
-        checkers: &["process", "durability"],
+        checkers: &["process"],
         trigger: POWER,
         knobs: [("log_slack_entries", 0), ("log_catch_up_entries", 0), ("store_commit_ms", 100),
             ("install_most_ms", 4_000), ("fault_every_ms", 500), ("quota_bytes", 0)],

@@ -8,8 +8,8 @@ use lockstep_core::Mutation;
 use lockstep_sim::check::Jury;
 use lockstep_sim::knobs::Knobs;
 use lockstep_sim::random::Random;
-use lockstep_sim::scripted_cluster::ScriptedCluster;
 
+use crate::scripted_cluster::ScriptedCluster;
 use crate::search::{self, Component, Operation, reached};
 
 const CHECKERS: &[&str] = &["election-safety", "log-matching", "leader-completeness", "state-machine-safety"];
@@ -35,7 +35,7 @@ struct Leaders {
 impl Script {
     fn new(members: u64, random: &mut Random) -> Script {
         let jury = Jury::of(&Knobs::plain(members, 0), CHECKERS);
-        let (mut script, seed) = (Script(ScriptedCluster::before(jury)), random.below(1_000));
+        let (mut script, seed) = (Script(ScriptedCluster::new(Some(jury))), random.below(1_000));
         script.run(&format!("cluster {members} seed={seed}; campaign {}; run 2", random.between(1, members)));
         script
     }

@@ -56,6 +56,8 @@ mod rejoin;
 mod relays;
 mod rounds;
 mod routines;
+#[path = "../scripted_cluster/mod.rs"]
+mod scripted_cluster;
 mod store;
 mod store_checks;
 mod timers;

@@ -15,7 +15,7 @@ use lockstep_proto::raftpb::Entry;
 use lockstep_sim::disk::MemDisk;
 use lockstep_sim::member::Setup;
 use lockstep_sim::random::Random;
-use lockstep_sim::scripted_cluster::put;
+use lockstep_sim::requests::put;
 use prost::Message;
 
 use crate::search::{self, Component, Operation, reached};

@@ -93,7 +93,7 @@ impl Calls {
             Seen::Health(health) => self.health.clone_from(health),
             Seen::Ended { member } => self.open.retain(|_, call| call.member != *member),
             Seen::Published { member, view } => *self.served.of(*member) = view.rev(),
-            Seen::Within { member, fact: Fact::CallBegins { number, ask } } => {
+            Seen::Within { member, fact: Fact::CallBegins { number, ask: ask @ LockOp::Contend { .. } } } => {
                 self.open.insert(*number, Call::new(*member, ask));
             }
             Seen::Within { fact: Fact::CallCreates { number, revision }, .. } => {

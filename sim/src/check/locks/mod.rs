@@ -7,7 +7,8 @@
 //!   The answer of `Campaign` has the revision at which it began, so its key must have been the oldest at some time.
 //! * **Fenced writes.** A fenced write is a txn that compares the create revision of the holder's key. It may take
 //!   effect only while this key exists, and never after a fenced write of a later contender.
-//! * **Observers.** An observer of an election must be told who was the leader at the revision of the answer.
+//! * **Observers.** An observer of an election must be told who was the leader at the revision of the answer. A call of
+//!   `Observe` misses no value of a leader, and hears of the next leader.
 //! * **Proclamations and resignations** succeed if and only if the client's key still has the create revision that the
 //!   client knows. A contender's key keeps its lease.
 //!
@@ -18,6 +19,7 @@
 //! that has failed keeps no key, even if its txn is applied after the timeout.
 
 mod calls;
+mod observers;
 
 use std::collections::BTreeMap;
 
@@ -43,6 +45,7 @@ pub(crate) struct Locks {
     /// The create revision of its key, as each open operation names it.
     named: BTreeMap<u64, i64>,
     calls: Calls,
+    observers: observers::Observers,
     last: i64,
     /// Whether revisions were compacted before the checker saw them. If so, nothing can be judged any more.
     is_blind: bool,
@@ -238,6 +241,7 @@ impl Checker for Locks {
     fn see(&mut self, now_us: u64, seen: &Seen) -> Result<(), Objection> {
         if !self.is_blind {
             self.calls.see(now_us, seen, &self.rooms, self.last)?;
+            self.observers.see(now_us, seen, &self.rooms, self.last)?;
         }
         match seen {
             Seen::Inherits(contents) => {

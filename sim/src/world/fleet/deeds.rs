@@ -6,6 +6,7 @@ use lockstep_core::member::raft::Role;
 use lockstep_core::member::raft::Status;
 use lockstep_core::member::ready::Awaited;
 use lockstep_core::member::repair::Cause;
+use lockstep_core::member::skip;
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::ports::clock::Instant;
 use lockstep_core::sometimes;
@@ -15,6 +16,7 @@ use lockstep_proto::raftpb::{Entry, EntryType, Message};
 use super::Scene;
 use super::host::Jobs;
 use super::host::Process;
+use super::ledger::USED_TWICE;
 use super::ledger::{Past, writes_in, writes_up_to};
 use crate::fault::change::peer_url;
 use crate::limits::Circumstance;
@@ -152,7 +154,12 @@ impl Scene<'_> {
                 let is_learner = membership.member(local.member_id)?.is_learner && !running.is_replica();
                 self.judge(at, |ledger, truth| ledger.publishes(truth, is_ready && is_learner));
             }
-            Deed::Serves => self.show_inheritance(at)?,
+            Deed::Serves => {
+                if skip::is_planned(&self.running(at)?.view()) {
+                    self.judge(at, |ledger, _| ledger.object(USED_TWICE, "serves before its history has skipped"));
+                }
+                self.show_inheritance(at)?
+            }
             Deed::Ticks => self.tick(at),
             Deed::Steps(status) => self.note_leader(at, status)?,
             Deed::Hears(message) => {

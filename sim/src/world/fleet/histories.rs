@@ -28,7 +28,7 @@ use crate::world::site::Failure;
 use crate::world::state::history::{HistoryCheckers, JudgedAs};
 
 /// These know a cluster only by its phases and its numbered members. The ledger says who must serve and heal.
-const WITHOUT_OPERATOR: [&str; 3] = ["progress", "healing", "v2"];
+const WITHOUT_OPERATOR: [&str; 4] = ["progress", "healing", "times", "v2"];
 
 /// Tells which volumes belong to a history.
 pub(super) struct HistoryOrigin {

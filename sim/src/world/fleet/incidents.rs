@@ -67,8 +67,9 @@ const FAULTS: &[&str] = &[
     "pause X for 300ms|2s",
     "one-way|half-open X->Y for 500ms|2s",
     "stall X log|store for 500ms|2s",
+    "slow-disk X by 600ms|1200ms for 6s",
 ];
-const LONGEST_FAULT_MS: u64 = 2_000;
+const LONGEST_FAULT_MS: u64 = 6_000;
 
 /// Draws the acts, and makes the run last until they have had their effect.
 pub(in crate::world) fn draw(seed: u64, knobs: &mut Knobs) -> Vec<Event> {

@@ -45,6 +45,7 @@ use crate::world::state::naming::home;
 pub(super) const KEY_PREFIX: &str = "write/";
 pub(super) const KEYS_END: &str = "write0";
 const REMOVES: &str = "another history removes a member";
+pub(super) const USED_TWICE: &str = "a revision is used twice";
 pub(super) const UNDONE: &str = "a restore is undone";
 
 /// The numbers of writes.
@@ -363,7 +364,7 @@ impl Ledger {
         sometimes!(floor > 0, "judged: fleet's revision after a recovery");
         if revision <= floor {
             let story = format!("writes at {revision}, but clients saw {floor} before its history began");
-            self.object("a revision is used twice", &story);
+            self.object(USED_TWICE, &story);
         }
         self.seen = self.seen.max(revision);
     }

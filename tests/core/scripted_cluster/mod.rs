@@ -22,15 +22,17 @@ use lockstep_core::ports::clock::Instant;
 use lockstep_core::ports::dice::SeededDice;
 use lockstep_core::ports::network::Links;
 use lockstep_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest, TxnRequest, compare, request_op,
+    CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest, TxnRequest, request_op,
 };
 use lockstep_proto::raftpb::{ConfChange, ConfChangeType, Message, MessageType};
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 
-use crate::disk::{Loss, MemDisk, chance};
-use crate::member::{Event, Setup, SimMember};
-use crate::notation;
+use lockstep_sim::check::Jury;
+use lockstep_sim::disk::{Loss, MemDisk, chance};
+use lockstep_sim::member::{Event, Setup, SimMember};
+use lockstep_sim::notation;
+use lockstep_sim::requests::{bytes, holds, put};
 
 mod stalls;
 
@@ -58,16 +60,8 @@ pub struct ScriptedCluster {
     saved: BTreeMap<String, MemDisk>,
     /// The configuration of the members.
     setup: Setup,
-    onlooker: Option<Box<dyn Onlooker>>,
+    jury: Option<Jury>,
     out: String,
-}
-
-/// Sees what the members of a script do.
-pub trait Onlooker {
-    fn see_boot(&mut self, member: &SimMember);
-    /// Its consensus has done a step, whose events follow.
-    fn see_step(&mut self, member: &SimMember);
-    fn see_event(&mut self, member: u64, event: &Event);
 }
 
 struct Slot {
@@ -118,12 +112,9 @@ partition 1 2 | 3, heal
 status [ID ...], log ID, hash
 quiet COMMAND                  without output";
 
-    pub fn new() -> ScriptedCluster {
-        ScriptedCluster::default()
-    }
-
-    pub fn before(onlooker: impl Onlooker + 'static) -> ScriptedCluster {
-        ScriptedCluster { onlooker: Some(Box::new(onlooker)), ..ScriptedCluster::default() }
+    /// The jury sees what the members do.
+    pub fn new(jury: Option<Jury>) -> ScriptedCluster {
+        ScriptedCluster { jury, ..ScriptedCluster::default() }
     }
 
     /// Executes one command. Returns what happened, or why the command is invalid.
@@ -347,7 +338,7 @@ quiet COMMAND                  without output";
                 _ => return Err(format!("there is no option {name}")),
             }
         }
-        *self = ScriptedCluster { setup: setup.clone(), onlooker: self.onlooker.take(), ..ScriptedCluster::new() };
+        *self = ScriptedCluster { setup: setup.clone(), ..ScriptedCluster::new(self.jury.take()) };
         for id in 1..=members {
             self.start(id, setup.clone())?;
         }
@@ -457,7 +448,7 @@ quiet COMMAND                  without output";
         let slot = self.members.get_mut(&id).expect("checked");
         let now = slot.now();
         let events = slot.member.step(now);
-        self.onlooker.iter_mut().for_each(|it| it.see_step(&slot.member));
+        self.jury.iter_mut().for_each(|it| it.see_step(&slot.member));
         self.happened(id, events);
     }
 
@@ -469,7 +460,7 @@ quiet COMMAND                  without output";
 
     fn happened(&mut self, id: u64, events: Vec<Event>) {
         for event in events {
-            self.onlooker.iter_mut().for_each(|it| it.see_event(id, &event));
+            self.jury.iter_mut().for_each(|it| it.see_event(id, &event));
             let said = match event {
                 Event::Send(message) => {
                     let link = (message.from(), message.to());
@@ -586,7 +577,7 @@ quiet COMMAND                  without output";
     fn restart(&mut self, id: u64) -> Result<()> {
         match self.down(id)?.member.boot() {
             Ok(events) => {
-                self.onlooker.iter_mut().for_each(|it| it.see_boot(&self.members[&id].member));
+                self.jury.iter_mut().for_each(|it| it.see_boot(&self.members[&id].member));
                 self.happened(id, events);
                 self.step(id);
             }
@@ -680,33 +671,12 @@ quiet COMMAND                  without output";
     }
 }
 
-/// The request that a member proposes for a put.
-pub fn put(key: &str, value: &str) -> InternalRaftRequest {
-    let put = PutRequest { key: bytes(key), value: bytes(value), ..Default::default() };
-    InternalRaftRequest { put: Some(put), ..Default::default() }
-}
-
 /// The request for a txn that puts `new` if the key's value is `old`.
-pub(crate) fn compare_and_swap(key: &str, old: &str, new: &str) -> InternalRaftRequest {
+fn compare_and_swap(key: &str, old: &str, new: &str) -> InternalRaftRequest {
     let put = PutRequest { key: bytes(key), value: bytes(new), ..Default::default() };
     let success = vec![op(request_op::Request::RequestPut(put))];
     let txn = TxnRequest { compare: vec![holds(key, Some(old))], success, failure: vec![] };
     InternalRaftRequest { txn: Some(txn), ..Default::default() }
-}
-
-/// The condition that `key` has this value. `None` stands for a key that must not exist, so its version must be 0.
-pub(crate) fn holds(key: &str, value: Option<&str>) -> Compare {
-    let (target, operand) = match value {
-        Some(value) => (compare::CompareTarget::Value, compare::TargetUnion::Value(bytes(value))),
-        None => (compare::CompareTarget::Version, compare::TargetUnion::Version(0)),
-    };
-    Compare {
-        result: compare::CompareResult::Equal as i32,
-        target: target as i32,
-        key: bytes(key),
-        target_union: Some(operand),
-        ..Default::default()
-    }
 }
 
 fn look_up(view: &View, key: &str) -> String {
@@ -725,10 +695,6 @@ fn repeated(value: &str) -> String {
         Some((unit, count)) if count.parse::<usize>().is_ok() => unit.repeat(count.parse().expect("checked")),
         _ => value.to_owned(),
     }
-}
-
-pub(crate) fn bytes(text: &str) -> bytes::Bytes {
-    text.as_bytes().to_vec().into()
 }
 
 fn number(word: &str) -> Result<u64> {
