@@ -441,10 +441,8 @@ impl Sponsor<'_> {
             None => {
                 let peer_urls = applicant.peer_urls.clone();
                 let mut member = newcomer(self.membership, peer_urls, true, unix_s);
-                if !applicant.stays_learner {
-                    let mut ids = rejoined_ids(cluster_id, &applicant.peer_urls);
-                    member.id = ids.find(|id| !self.membership.is_removed(*id)).unwrap_or_default();
-                }
+                let mut ids = rejoined_ids(cluster_id, &applicant.peer_urls, applicant.stays_learner);
+                member.id = ids.find(|id| !self.membership.is_removed(*id)).unwrap_or_default();
                 Decision::Change(Change::Add { member, max_learners: Some(self.learner_limit(applicant, None)) })
             }
         }
@@ -492,17 +490,22 @@ pub fn is_superseded(cluster_id: u64, own_history: History, own: &Member, heard:
         return false;
     }
     let successor = members.iter().find(|member| member.id != own.id && member.peer_urls == own.peer_urls);
-    *theirs == cluster_id && successor.is_some_and(|it| rejoined_ids(cluster_id, &it.peer_urls).any(|id| id == it.id))
+    let has_rejoined = |it: &Member| {
+        let ids = |stays_learner| rejoined_ids(cluster_id, &it.peer_urls, stays_learner);
+        ids(false).zip(ids(true)).any(|(voter, learner)| it.id == voter || it.id == learner)
+    };
+    *theirs == cluster_id && successor.is_some_and(has_rejoined)
 }
 
 /// Whether a sponsor has added this member to become a voter. The ID says so, and outlasts the loss of any file.
 pub fn is_to_be_promoted(cluster_id: u64, member: &Member) -> bool {
-    member.is_learner && rejoined_ids(cluster_id, &member.peer_urls).any(|id| id == member.id)
+    member.is_learner && rejoined_ids(cluster_id, &member.peer_urls, false).any(|id| id == member.id)
 }
 
-fn rejoined_ids(cluster_id: u64, peer_urls: &[String]) -> impl Iterator<Item = u64> {
+fn rejoined_ids(cluster_id: u64, peer_urls: &[String], stays_learner: bool) -> impl Iterator<Item = u64> {
     const MOST_LIVES: u64 = 10_000;
-    (0..MOST_LIVES).map(move |life| ids::member_id(peer_urls, &format!("rejoined-{cluster_id:x}-{life}")))
+    let series = if stays_learner { "rejoined-learner" } else { "rejoined" };
+    (0..MOST_LIVES).map(move |life| ids::member_id(peer_urls, &format!("{series}-{cluster_id:x}-{life}")))
 }
 
 fn has_same_urls(member: &Member, applicant: &Applicant) -> bool {
