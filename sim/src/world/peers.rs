@@ -118,6 +118,7 @@ impl Simulation {
             self.site.answered(to, local.member_id, &shown);
         }
         if is_second_cluster {
+            self.observe(to, Deed::IsSecondCluster { beside: from });
             let exit = What::Exit("it has bootstrapped a second cluster".to_owned());
             self.site.after(0, to, self.site.boot_of(to), exit);
         }

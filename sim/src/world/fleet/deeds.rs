@@ -77,6 +77,10 @@ pub(in crate::world) enum Deed<'a> {
     },
     /// It is stopped, because its member ran before.
     IsRefused,
+    /// It has bootstrapped alone, and stops because a member of its real cluster calls.
+    IsSecondCluster {
+        beside: u64,
+    },
     /// It believes a peer that calls it removed.
     IsDismissed {
         by: u64,
@@ -198,6 +202,10 @@ impl Scene<'_> {
                 self.judge(at, |ledger, truth| ledger.sponsors(truth, change, is_outsider));
             }
             Deed::IsRefused => self.judge(at, |_, truth| truth.is_refused |= truth.has_voted),
+            Deed::IsSecondCluster { beside } => {
+                let real = self.hosts[&beside].volume.truth.past.clone();
+                self.judge(at, |_, truth| truth.is_refused |= truth.past != real);
+            }
             Deed::IsDismissed { by } => {
                 let by = self.hosts[&by].volume.truth.past.clone();
                 self.judge(at, |ledger, truth| ledger.is_dismissed(truth, &by));
