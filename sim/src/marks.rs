@@ -163,6 +163,8 @@ pub const REQUIRED: &[&str] = &[
     "lease expired",
     "lease expired under a later leader",
     "lease request left a former leader",
+    "keep-alive refused for lack of a right",
+    "timeline is continued by another history",
     "lock changed hands",
     "contender found its key created again",
     "contender claimed the key of another call",

@@ -79,7 +79,7 @@ fn a_leader_serves_after_its_clone_has_crashed() {
     let acts = lines_of("6s force 3; 6s unmount 1,2; 19s clone 1 from 3");
     let head = "members 3\nuntil 40s\ndefaults server\nknob spares 4\nknob auto_rejoin 1";
     // One of these choices is the power cut during the repair.
-    let choices = String::from_iter((1..=100).map(|number| format!("forward #{number} late 33us\n")));
+    let choices = String::from_iter((1..=1_000).map(|number| format!("forward #{number} late 33us\n")));
     let trace = played(&format!("{head}\n{acts}\n{choices}"));
     let died_ms = first_after(&trace, 19_000, "1 dies starting").0;
     first_after(&trace, died_ms, "3 acknowledges write");
@@ -349,7 +349,7 @@ fn each_promise_of_the_manual_is_judged() {
         (14, "3s force 1; 5s stop 3; 5s isolate 2; 5s force 2; 9s connect 2"),
     ] {
         let head = format!("members 3\nuntil {until_s}s\ndefaults server\nknob auto_rejoin 1\nknob spares 1");
-        let head = if until_s == 12 { head + "\nwork lease" } else { head };
+
         let marks = played_for(&format!("{head}\n{}", lines_of(acts)), |report| report.marks).into_keys();
         judged.extend(marks.filter_map(|mark| mark.strip_prefix("judged: ")).filter(|it| it.starts_with("fleet")));
     }
@@ -367,7 +367,19 @@ fn each_history_has_the_usual_checkers() {
         let trace = played(&format!("{head}\n{}", lines_of(acts)));
         first_after(&trace, 12_000, "begins history 1");
         first_after(&trace, 20_000, "acknowledges write");
-        assert!(!trace.contains("is no longer judged"), "{acts}");
+        assert!(!trace.contains("the checkers of history 1 end"), "{acts}");
+    }
+}
+
+/// Real images are never made at one moment.
+#[test]
+fn checkers_begin_again_after_a_rollback() {
+    for acts in ["5s image 2; 5s roll-back 2", "5s image 1; 5.01s image 2; 5.02s image 3; 8s roll-back 1,2,3"] {
+        let scenario = format!("members 3\nuntil 20s\ndefaults server\nwork lease\n{}", lines_of(acts));
+        let notes = played_for(&scenario, |report| report.notes);
+        let unjudged = notes.iter().find_map(|note| note.strip_prefix("only the checker `operators` has judged "));
+        let count = unjudged.and_then(|rest| rest.split(' ').next()?.parse().ok());
+        assert!(count.is_none_or(|count: u64| count < 20), "{acts}: {notes:?}");
     }
 }
 

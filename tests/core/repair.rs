@@ -461,7 +461,7 @@ fn sponsored(applicant: &Applicant, connected: &[u64]) -> (Verdict, Membership) 
             unsound: &[],
             store_bytes: 0,
         })
-        .decide(applicant, 0)
+        .decide(applicant)
         {
             Decision::Say(verdict) => return (verdict, membership),
             Decision::Change(change) => apply(&mut membership, change),

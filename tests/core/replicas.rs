@@ -139,7 +139,7 @@ fn a_member_with_the_flag_rejoins_as_a_replica_and_blocks_nobody() {
                 unsound: &[],
                 store_bytes: 0,
             };
-            if let Decision::Change(next) = sponsor.decide(&search.applicant, 0) {
+            if let Decision::Change(next) = sponsor.decide(&search.applicant) {
                 change(&mut machine, &next);
             }
         }

@@ -164,8 +164,8 @@ pub mod writes;
 pub enum Seen<'a> {
     /// The history begins with a store that has applied the entry with this index.
     Begins { index: u64, membership: &'a Membership, contents: &'a StoreContents },
-    /// In a run with an operator: what the first member has when it begins to serve. No client of this history has written
-    /// these rows. They follow as the first [`Seen::Made`].
+    /// In a run with an operator: what the first member has when it begins to serve. No client of this history has
+    /// written these rows. They follow as the first [`Seen::Made`].
     Inherits(&'a StoreContents),
     /// The ids that were used before this cluster was restored. Shown before any member starts.
     Former(&'a Former),

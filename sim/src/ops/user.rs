@@ -32,8 +32,8 @@ use crate::words::{Words, text};
 
 /// The client that is the user `root`.
 pub(crate) const ADMIN: u64 = 1;
-/// In a run with an operator, each machine has a client of its own, which is `root`, too. Its number is this plus that of
-/// the machine.
+/// In a run with an operator, each machine has a client of its own, which is `root`, too. Its number is this plus that
+/// of the machine.
 pub(crate) const LOCAL_CLIENTS: u64 = 1_000_000;
 const USERS: [&str; 3] = ["u0", "u1", "u2"];
 

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use lockstep_core::member::error::EtcdError;
 use lockstep_core::sometimes;
 use lockstep_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
-use tonic::Code;
 
 use super::clients::Clients;
 use super::events::What;
@@ -123,7 +123,9 @@ impl KeepAlives {
             if let (Told::End(status), Some((number, _))) = (told, known.open) {
                 site.tell(known.member, Fact::RenewalFails { number, why: status.message() });
                 // The client of a user who lacks the right gives up.
-                self.kept.retain(|lease, _| *lease != known.lease || status.code() != Code::PermissionDenied);
+                self.kept.retain(|lease, _| {
+                    *lease != known.lease || status.message() != EtcdError::PermissionDenied.message()
+                });
             }
             self.close(site, |number, _| number == stream);
             return Ok(());

@@ -144,7 +144,7 @@ pub struct Options {
 #[derive(Default)]
 pub struct Plugins {
     pub kinds: Kinds,
-    /// They see each event after the built-in checkers.
+    /// They see each event after the built-in checkers. With an operator, they see only the first history.
     pub checkers: Vec<Box<dyn Checker>>,
 }
 
@@ -228,17 +228,27 @@ impl Simulation {
             None => (Expect::Pass, Vec::new(), acts),
         };
         let is_operated = scenario::has_operator(&knobs, &lines);
-        // A new history cannot show its checkers the tenants, logins and v2 keys that it begins with.
-        (knobs.api, knobs.v2) = if is_operated { (0, 0) } else { (knobs.api, knobs.v2) };
+        let mut counted = Counted::default();
+        // The checkers of a new history cannot begin with tenants, logins, v2 keys or alarms.
+        let Knobs { api, v2, quota_bytes, restored_puts, .. } = &mut knobs;
+        for (name, knob) in [("api", api), ("v2", v2), ("quota_bytes", quota_bytes), ("restored_puts", restored_puts)] {
+            if is_operated && std::mem::take(knob) > 0 {
+                counted.notes.push(format!("a run with an operator ignores the knob {name}"));
+            }
+        }
         let harm = Harm { store: is_operated, log: is_operated };
         let machine = |id| (id, Machine { is_operated, harm, ..Machine::new(id, &knobs, &dice) });
         let machines = (1..=knobs.machines()).map(machine).collect();
         // The marks and the mutation are thread-local. Marks of an earlier run on this thread are dropped.
         marks::take();
         Mutation::set(knobs.mutation);
-        let mut checkers = check::of_run(&loosest);
-        checkers.extend(plugins.checkers);
-        let histories = if is_operated { Vec::new() } else { vec![HistoryCheckers::new(checkers, false)] };
+        let (histories, own_checkers) = match is_operated {
+            true => (Vec::new(), plugins.checkers),
+            false => {
+                let checkers = check::of_run(&loosest).into_iter().chain(plugins.checkers).collect();
+                (vec![HistoryCheckers::new(checkers, false)], Vec::new())
+            }
+        };
         let needs_guards = |line: &scenario::Event| {
             let example = line.what.step().and_then(director::Step::example);
             let kinds = [wipe::KIND.name, fault::change::REPLICA.name];
@@ -274,10 +284,11 @@ impl Simulation {
             stalls: Stalls::default(),
             monitor: Monitor::default(),
             histories,
+            plugins: own_checkers,
             judged_as: BTreeMap::new(),
             verdict: None,
             limits: Met::default(),
-            counted: Counted::default(),
+            counted,
             director: Director::new(&knobs, options.keep_timeline),
             trace: Trace::new(options.skip_trace),
             timeline: options.keep_timeline.then(|| Timeline { members: knobs.members, ..Timeline::default() }),
@@ -415,7 +426,7 @@ impl Simulation {
     }
 
     fn begin(&mut self, lines: Vec<scenario::Event>) {
-        if self.site.knobs.restored_puts > 0 && !self.site.is_operated() {
+        if self.site.knobs.restored_puts > 0 {
             self.guarded(|world| restored::restore(&mut world.site));
         }
         for id in 1..=self.site.knobs.members {

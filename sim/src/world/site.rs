@@ -66,6 +66,8 @@ pub(super) struct Site {
     pub stalls: Stalls,
     pub monitor: Monitor,
     pub histories: Vec<HistoryCheckers>,
+    /// Your own checkers, until there is a history. They see only the first.
+    pub plugins: Vec<Box<dyn Checker>>,
     /// By machine.
     pub judged_as: BTreeMap<u64, JudgedAs>,
     pub verdict: Option<Verdict>,

@@ -44,7 +44,7 @@ pub(crate) const UNCONFIRMED: &[&str] = &joined::<{ STALE.len() + 1 }>(STALE, &[
 /// Checkers that can find the loss of data that was acknowledged to a client, or by a member to its leader. The loss
 /// shows in what clients read, or when the member restarts.
 pub(crate) const FORGOTTEN: &[&str] =
-    &["state-machine-safety", "log-matching", "linearizability", "stale-reads", "invariant-sum", "process", "panic"];
+    &["log-matching", "linearizability", "stale-reads", "invariant-sum", "process", "panic"];
 
 /// Many requests of several users.
 pub(crate) const USERS: [(&str, u64); 3] = [("users", 1), ("clients", 8), ("think_most_ms", 50)];

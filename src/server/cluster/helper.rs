@@ -1,7 +1,7 @@
 //! Helps damaged peers: with rows, with a store, or with a new ID. The core decides; this module collects the facts.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use lockstep_core::member::jobs::log_check::{End, Sample};
@@ -196,8 +196,7 @@ impl RepairService {
                 unsound: &self.unsound(),
                 store_bytes: node.newest(Clearance::MEMBER).packed_size_bytes(),
             };
-            let unix_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-            let change = match self.core.sponsor(node.now(), &sponsor, applicant, unix_s) {
+            let change = match self.core.sponsor(node.now(), &sponsor, applicant) {
                 Decision::Say(verdict) => return Ok(verdict),
                 Decision::Change(change) => change,
             };

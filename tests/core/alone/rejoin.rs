@@ -248,7 +248,7 @@ impl Rejoin {
         let is_old = |cluster_id, id| {
             rejoin::is_superseded(cluster_id, Default::default(), &Member { id, ..own.clone() }, &heard)
         };
-        assert!(is_old(CLUSTER, self.machine) != self.is_lasting && !is_old(CLUSTER, id) && !is_old(8, self.machine));
+        assert!(is_old(CLUSTER, self.machine) && !is_old(CLUSTER, id) && !is_old(8, self.machine));
         if random.permille(900) {
             self.members.publish(id, self.machine);
             self.have_run.insert(id);
@@ -324,7 +324,7 @@ impl Rejoin {
             unsound: &[],
             store_bytes: 0,
         };
-        let decide = |applicant: &Applicant| peer.helper.sponsor(now, &sponsor, applicant, self.now_ms + self.nonces);
+        let decide = |applicant: &Applicant| peer.helper.sponsor(now, &sponsor, applicant);
         let kind = |applicant: &Applicant| match decide(applicant) {
             Decision::Say(Verdict::Wait(_)) => "wait",
             Decision::Say(Verdict::Refused(_)) => "refuse",

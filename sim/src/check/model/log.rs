@@ -78,6 +78,11 @@ impl Log {
         self.states.get(index.checked_sub(self.first)? as usize)
     }
 
+    /// The states from this index on.
+    pub(super) fn since(&self, index: u64) -> &[State] {
+        &self.states[(index.saturating_sub(self.first) as usize).min(self.states.len() - 1)..]
+    }
+
     pub(super) fn commit(&mut self, entry: &Entry) {
         let index = entry.index();
         if index != self.first + self.states.len() as u64 {

@@ -1,8 +1,8 @@
 //! Checks members against a plain model of etcd, which applies the committed log. So it finds what all members do wrong
 //! alike. The model predicts refusals as well as responses, which makes each rule hold in both directions.
 //!
-//! * **Rows.** Each revision has the model's rows, and each index its revision. A store has the model's keys after a
-//!   boot, after a snapshot, and at the end.
+//! * **Rows.** Each revision has the model's rows, and each index its revision. Views never go back. A store has the
+//!   model's keys after a boot, after a snapshot, and at the end.
 //! * **Writes.** The answer to an entry is the model's, field by field. A member that applies the entry of its client
 //!   answers it. A physical compaction is answered after it has finished.
 //! * **Reads.** The answer is the model's at an index of its member. For a linearizable read, that has all that any
@@ -152,7 +152,11 @@ impl Model {
 
     fn published(&mut self, member: u64, view: &View) -> Result<(), Objection> {
         let (process, index) = (self.of.of(member), view.applied_index());
-        let is_first = process.applied.replace(index).is_none();
+        let former = process.applied.replace(index);
+        if former > Some(index) {
+            return object("view goes back", format!("member {member} shows index {index} after {former:?}"));
+        }
+        let is_first = former.is_none();
         let is_new_store = process.installs.take_if(|at| *at <= index).is_some() || is_first;
         self.published = self.published.max(index);
         let Some(state) = self.log.at(index) else { return Ok(()) };
@@ -267,6 +271,8 @@ impl Model {
             let entry = call.proposal.and_then(|id| self.log.at(self.log.answers.get(&id)?.index));
             match call.result {
                 Err(EtcdError::AuthFailed) if !admission.states.iter().all(|state| fits(state)) => return Ok(()),
+                // After a change of its user, a login is checked again.
+                Err(error) if admission.allows(*error) => return Ok(()),
                 Ok(_) if !entry.is_none_or(fits) => return wrong("wrong password is accepted", login.name.clone()),
                 _ => {}
             }
@@ -377,7 +383,7 @@ impl Model {
                 || keys().all(|kv| kv.lease != lease || state.users.may(&user, Access::Write, &kv.key))
         };
         // The apply machine may be ahead of the member's view.
-        let mut states = (first..).map_while(|index| self.log.at(index));
+        let mut states = self.log.since(first).iter();
         sometimes!(!is_allowed, "keep-alive refused for lack of a right");
         if states.any(|state| may_renew(state) == is_allowed) {
             return Ok(());

@@ -124,6 +124,10 @@ impl Clients {
         !self.pending.contains_key(&client)
     }
 
+    pub(super) fn wait_at(&self, member: u64) -> bool {
+        self.pending.values().any(|pending| pending.member == member)
+    }
+
     /// The client that still waits for this operation.
     pub(super) fn client_of(&self, number: u64) -> Option<u64> {
         self.pending.iter().find(|(_, pending)| pending.number == number).map(|(client, _)| *client)

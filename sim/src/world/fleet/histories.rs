@@ -6,11 +6,10 @@
 //!
 //! The attribution is wrong if a member then counts on one of another history, as after a vote of a rolled-back disk.
 //! A member that has no data yet just leaves its checkers. Otherwise they end, because the premises of Raft are gone.
-//! The [ledger](super::ledger) goes on in either case.
+//! The [ledger](super::ledger) goes on in either case. As soon as the members have no amnesia, and are idle with the same
+//! data, their history gets new checkers: those that need not have seen the boots.
 
-use std::collections::BTreeSet;
-
-use lockstep_core::member::membership::Membership;
+use lockstep_core::member::membership::{Member, Membership};
 use lockstep_core::member::raft::{Role, Status};
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::mvcc::{Bucket, View};
@@ -20,39 +19,21 @@ use lockstep_proto::raftpb::MessageType::{MsgApp, MsgAppResp, MsgHeartbeat, MsgP
 
 use super::Scene;
 use super::ledger::{Past, UNDONE};
+use super::origin::{FirstData, HistoryOrigin};
 use crate::check::{self, Seen, StoreContents};
 use crate::health::Condition;
 use crate::knobs::Knobs;
+use crate::words::print_time;
 use crate::world::Simulation;
 use crate::world::site::Failure;
 use crate::world::state::history::{HistoryCheckers, JudgedAs};
+use crate::world::state::naming::home;
 
 /// These know a cluster only by its phases and its numbered members. The ledger says who must serve and heal.
 const WITHOUT_OPERATOR: [&str; 4] = ["progress", "healing", "times", "v2"];
 
-/// Tells which volumes belong to a history.
-pub(super) struct HistoryOrigin {
-    cluster_id: u64,
-    data: FirstData,
-    /// The IDs that a volume has taken.
-    taken: BTreeSet<u64>,
-    /// The members that it has begun with, and all that it has ever listed.
-    initial: BTreeSet<u64>,
-    listed: BTreeSet<u64>,
-    has_had_leader: bool,
-    has_committed_request: bool,
-}
-
-#[derive(PartialEq)]
-enum FirstData {
-    /// None, or a snapshot.
-    Unused(Past),
-    /// Images of this time.
-    Images(u64, Past),
-    Forced,
-    /// A clone, or an image that has no history.
-    Unknown,
-}
+/// These can begin while the members run.
+const BEGIN_LATE: &str = "at-most-once applied-hash hash-kv rights stale-reads linearizability invariant-sum watches leases locks model availability";
 
 impl Scene<'_> {
     /// A process has booted.
@@ -85,6 +66,41 @@ impl Scene<'_> {
             self.origins[history].data = data;
         }
         is_begun.is_none().then(|| self.end_checkers(history))
+    }
+
+    /// Gives new checkers to the cluster of this leader, if it has none. `is_asked` tells whether a client waits at a machine.
+    pub(super) fn resume_checkers(&mut self, at: u64, is_asked: impl Fn(u64) -> bool) -> Option<()> {
+        let leader =
+            self.running(at).filter(|it| it.status().role == Role::Leader && self.site.history_of(at).is_none())?;
+        let (past, view, cluster_id) = (&self.hosts[&at].volume.truth.past, leader.view(), leader.local.cluster_id);
+        let runs = |member: &&Member| self.running(home(member)).is_some_and(|it| it.local.member_id == member.id);
+        let members = Vec::from_iter(leader.membership().members().filter(runs).map(|it| (home(it), it.id)));
+        let is_idle = |&(other, _): &(u64, u64)| {
+            let (truth, running) = (&self.hosts[&other].volume.truth, self.running(other).expect("it runs"));
+            let has_all = [running.status().last_index, running.view().applied_index()] == [view.applied_index(); 2];
+            let is_current = truth.past == *past && !truth.is_rolled_back && !self.is_unchecked(other);
+            is_current
+                && running.serves
+                && has_all
+                && !is_asked(other)
+                && running.view().hash().ok() == view.hash().ok()
+        };
+        (self.ledger.amnesia(past).is_none() && members.iter().all(is_idle)).then_some(())?;
+        StoreContents::of(&view).ok()?;
+        let history = self.add_history(cluster_id);
+        self.site.histories[history]
+            .checkers
+            .retain(|checker| BEGIN_LATE.split(' ').any(|name| name == checker.name()));
+        self.origins[history].data = FirstData::Unknown;
+        for (other, member) in members {
+            self.site.history_of(other).into_iter().for_each(|former| self.end_checkers(former));
+            self.judge(other, |_, truth| truth.judged_as = Some(JudgedAs { history, member }));
+            self.note_history(other);
+        }
+        match self.begin_history(at, history, &view) {
+            Some(()) => self.show_inheritance(at),
+            None => self.part_from_history(at),
+        }
     }
 
     /// This member begins to serve.
@@ -146,9 +162,7 @@ impl Scene<'_> {
     }
 
     fn end_checkers(&mut self, history: usize) {
-        if !self.site.histories[history].awaits_clients {
-            self.site.say(&format!("history {history} is no longer judged by the usual checkers"));
-        }
+        self.site.say(&format!("the checkers of history {history} end"));
         self.site.histories[history].checkers.clear();
     }
 
@@ -156,19 +170,12 @@ impl Scene<'_> {
         // No member has its number as its ID.
         let knobs = Knobs { members: 0, spares: self.site.knobs.machines(), ..self.site.knobs.clone() };
         let mut checkers = check::of_run(&knobs);
-        checkers.retain(|checker| !WITHOUT_OPERATOR.contains(&checker.name()));
+        // These knobs name members by number.
+        let has_favorites = knobs.priorities + knobs.plain_member > 0;
+        checkers.retain(|it| !(WITHOUT_OPERATOR.contains(&it.name()) || has_favorites && it.name() == "availability"));
+        checkers.append(&mut self.site.plugins);
         self.site.histories.push(HistoryCheckers::new(checkers, true));
-        let (taken, initial, listed) = Default::default();
-        let data = FirstData::Unused(Past::Empty);
-        self.origins.push(HistoryOrigin {
-            cluster_id,
-            data,
-            taken,
-            initial,
-            listed,
-            has_had_leader: false,
-            has_committed_request: false,
-        });
+        self.origins.push(HistoryOrigin::new(cluster_id));
         self.origins.len() - 1
     }
 
@@ -207,25 +214,21 @@ impl Scene<'_> {
     }
 }
 
-impl HistoryOrigin {
-    fn admits(&self, id: u64, data: &FirstData) -> bool {
-        let is_kin = match (data, &self.data) {
-            (FirstData::Forced | FirstData::Unknown, _) => false,
-            (FirstData::Unused(Past::Empty), FirstData::Unused(_)) if !self.has_committed_request => true,
-            (FirstData::Unused(Past::Empty), FirstData::Unused(_)) => self.listed.contains(&id),
-            (FirstData::Unused(Past::Empty), _) => self.listed.contains(&id) && !self.initial.contains(&id),
-            // Empty members wait for a restored one.
-            (FirstData::Unused(_), FirstData::Unused(Past::Empty)) => !self.has_had_leader,
-            (own, first) => own == first,
-        };
-        is_kin && !self.taken.contains(&id)
-    }
-}
-
 impl Simulation {
     /// Judges the end of a run with an operator. A member is at rest if it serves, and has all of its history.
     pub(in crate::world) fn end_histories(&mut self) -> Result<(), Failure> {
-        self.scene().check_the_end();
+        let mut scene = self.scene();
+        scene.check_the_end();
+        if let [first, .., last] | [first @ last] = scene.ledger.unjudged[..] {
+            let (count, all, [first, last]) = (
+                scene.ledger.unjudged.len(),
+                scene.ledger.acknowledged,
+                [first, last].map(|it| print_time(it.0 * 1_000)),
+            );
+            let note =
+                format!("only the checker `operators` has judged {count} of {all} writes, from {first} to {last}");
+            scene.site.counted.notes.push(note);
+        }
         self.judge_fleet()?;
         let Simulation { site, clients, watches, .. } = self;
         for at in site.ids() {

@@ -1,7 +1,7 @@
 //! What operators do in a run from a seed: up to three incidents, and some other faults.
 //!
-//! In an incident, each machine draws its own state: how far it lags, what happens to its volume and its flags, and when.
-//! An incident offers only a few fates, mostly of one kind, so that machines often share one. The lines are
+//! In an incident, each machine draws its own state: how far it lags, what happens to its volume and its flags, and
+//! when. An incident offers only a few fates, mostly of one kind, so that machines often share one. The lines are
 //! [plots](plot). `X` is the machine, `A` and `B` are two initial machines, `N` and `O` are spares, and `R` and `S`
 //! those that become replicas.
 

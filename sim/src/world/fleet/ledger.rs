@@ -9,7 +9,6 @@
 //! * No member follows, fetches from, or gives up its files for another history.
 //! * Only a forced cluster stops others. It stops those that reach it, and they stay out.
 //! * No last sound copy of an acknowledged write is put aside or deleted, and no member serves without such a write.
-
 //! * A restored history begins with the keys, leases and users of its snapshot, and skips none of its revisions. Like a
 //!   forced one, it writes above all earlier revisions.
 //! * No empty member starts a cluster beside data that it could know of, or joins by mistake.
@@ -159,6 +158,8 @@ pub(super) struct Ledger {
     pub sent: u64,
     /// The writes that any history has acknowledged.
     pub promised: Writes,
+    /// When writes were acknowledged that the usual checkers have not seen.
+    pub unjudged: Vec<Instant>,
     objections: Vec<Objection>,
 }
 

@@ -1,5 +1,5 @@
 //! Beside the clients that choose their members, each machine has one that stays. It puts keys that are used once,
-//! reads them, and watches them. Its answers tell the ledger which writes were promised, and who serves.
+//! reads and watches them, and abandons leases. Its answers tell the ledger which writes were promised, and who serves.
 
 use lockstep_core::mvcc::read::Read;
 use lockstep_core::sometimes;
@@ -8,7 +8,7 @@ use super::Scene;
 use super::ledger::{KEY_PREFIX, KEYS_END, writes_in};
 use crate::history::{Operation, Outcome};
 use crate::ops::user::LOCAL_CLIENTS;
-use crate::ops::{WatchOp, WatchSpec};
+use crate::ops::{LeaseOp, WatchOp, WatchSpec};
 use crate::random::{Purpose, Random};
 use crate::world::Simulation;
 use crate::world::events::What;
@@ -18,6 +18,7 @@ use crate::world::site::Failure;
 const REQUEST_TICKS: u64 = 7;
 /// One of so many writes has the [`large_value`].
 const WRITES_A_LARGE_VALUE: u64 = 7;
+const WRITES_A_LEASE: u64 = 5;
 
 impl Simulation {
     /// At each tick of this machine.
@@ -27,6 +28,7 @@ impl Simulation {
             self.watches.readers_hurry(&mut self.site);
             return None;
         }
+        fleet.at(&mut self.site).resume_checkers(at, |member| self.clients.wait_at(member));
         let is_due = fleet.hosts[&at].process.ticks % REQUEST_TICKS == 1;
         (is_due && self.clients.is_idle(client) && self.site.endpoints().contains(&at)).then_some(())?;
         let mut scene = fleet.at(&mut self.site);
@@ -41,7 +43,11 @@ impl Simulation {
         };
         let value = if number.is_multiple_of(WRITES_A_LARGE_VALUE) { large_value() } else { format!("w{number}") };
         let requests = [Operation::Put { key: key.clone(), value }, Operation::Get { key, serializable: false }];
-        for operation in watch.map(Operation::Watch).into_iter().chain(requests) {
+        let lease = (LOCAL_CLIENTS + number) as i64;
+        let attach = LeaseOp::Attach { key: format!("held{lease}"), value: format!("h{number}"), lease };
+        let leases =
+            [LeaseOp::Grant { lease, ttl_s: 4 }, attach].into_iter().filter(|_| number.is_multiple_of(WRITES_A_LEASE));
+        for operation in watch.map(Operation::Watch).into_iter().chain(requests).chain(leases.map(Operation::Lease)) {
             self.site.script(self.site.now_us, What::Play { client, member: at, operation });
         }
         Some(())
@@ -64,7 +70,7 @@ impl Scene<'_> {
             (Operation::Put { key, .. }, Outcome::Done { .. }) => {
                 let (number, shown) = (key.strip_prefix(KEY_PREFIX)?.parse().ok()?, writes_in(&view));
                 sometimes!(self.site.history_of(at) > Some(0), "judged: fleet's new history has the usual checkers");
-                sometimes!(self.site.history_of(at).is_none(), "write of a history that only the ledger judges");
+                self.ledger.unjudged.extend(self.site.history_of(at).is_none().then_some(self.now));
                 self.say(at, format_args!("acknowledges write {number}, and has {}", shown.len()));
                 self.host(at).client.served[0] = Some(self.now);
                 self.judge(at, |ledger, truth| ledger.acknowledges(truth, (number, after), &shown, view.rev()));

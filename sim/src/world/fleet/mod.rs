@@ -10,6 +10,7 @@
 //! changes        the operator's changes of the membership
 //! rescue         `cluster recover` and `salvage`
 //! host           the volumes of a machine, and what is known about its process
+//! origin         what a history has begun with
 //! histories      which of the usual checkers see a process
 //! jobs           a member compares itself with its leader
 //! force          a forced member and its rivals
@@ -33,6 +34,7 @@ pub(super) mod incidents;
 mod jobs;
 mod ledger;
 mod local_clients;
+mod origin;
 mod outcome;
 
 mod rescue;
@@ -44,10 +46,10 @@ use std::fmt::Display;
 use lockstep_core::member::membership::Member;
 use lockstep_core::ports::clock::Instant;
 
-use self::histories::HistoryOrigin;
 use self::host::Host;
 use self::ledger::Truth;
 use self::ledger::{Ledger, Saved};
+use self::origin::HistoryOrigin;
 use super::Simulation;
 use super::site::Site;
 use super::state::peering::Running;

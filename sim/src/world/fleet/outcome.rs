@@ -87,7 +87,10 @@ impl Scene<'_> {
         let is_hidden = self.hosts.values().flat_map(|host| &host.unmounted).any(|it| it.truth.past == past);
         (!is_hidden && volumes.chain(membership.members().map(home)).all(agrees)).then_some(())?;
         self.say(at, "agrees with all members again");
-        self.judge(at, |ledger, truth| ledger.agrees(truth, view.applied_index(), &membership, &writes_in(&view)));
+        // A leader has overwritten the others.
+        let (writes, truths) = (writes_in(&view), self.hosts.values_mut().map(|host| &mut host.volume.truth));
+        truths.filter(|truth| truth.past == past).for_each(|truth| truth.writes.retain(|it| writes.contains(it)));
+        self.judge(at, |ledger, truth| ledger.agrees(truth, view.applied_index(), &membership, &writes));
         Some(())
     }
 
@@ -168,8 +171,8 @@ impl Scene<'_> {
         }
         let is_fit = |member: &&Member| self.is_fit(member, index);
         sometimes!("judged: fleet's sound majority serves");
-        // Otherwise nobody can send a snapshot, and the check before a removal must refuse: the files that would be given
-        // up may be the last copy.
+        // Otherwise nobody can send a snapshot, and the check before a removal must refuse: the files that would be
+        // given up may be the last copy.
         let has_source = fit.iter().any(|voter| !self.hosts[&home(voter)].volume.truth.lacks_values);
         let lacks_snapshot = |at: u64| {
             let leader = self.leader_of(at).filter(|_| !has_source);

@@ -175,7 +175,7 @@ impl Simulation {
             unsound: &Vec::from_iter(absent.chain(damaged)),
             store_bytes: view.packed_size_bytes(),
         };
-        Ok(helper.sponsor(now, &sponsor, applicant, site.now_us / 1_000_000))
+        Ok(helper.sponsor(now, &sponsor, applicant))
     }
 
     /// Returns the id of the proposal.

@@ -120,8 +120,8 @@ impl Helper {
     }
 
     /// [`Sponsor::decide`], within the allowance. Call [`Helper::changed`] once a change is applied.
-    pub fn sponsor(&self, now: Instant, sponsor: &Sponsor, applicant: &Applicant, unix_s: u64) -> Decision {
-        match (sponsor.decide(applicant, unix_s), self.allowance.lock().check(now, &applicant.peer_urls)) {
+    pub fn sponsor(&self, now: Instant, sponsor: &Sponsor, applicant: &Applicant) -> Decision {
+        match (sponsor.decide(applicant), self.allowance.lock().check(now, &applicant.peer_urls)) {
             (
                 Decision::Say(Verdict::PutAside | Verdict::Redundant { .. }) | Decision::Change(Change::Vacate { .. }),
                 Err(why),

@@ -33,7 +33,7 @@ use super::files::Peers;
 use super::precheck::{self, Addition, Condition};
 use crate::member::membership::guard::Local;
 use crate::member::membership::history::History;
-use crate::member::membership::reconfigure::{Change, newcomer};
+use crate::member::membership::reconfigure::Change;
 use crate::member::membership::{Member, Membership, ids, replica};
 
 /// The pause before a rejoined learner asks for its promotion again.
@@ -389,8 +389,8 @@ pub fn awaits_quorum(cluster_id: u64, heard: &Heard) -> bool {
 }
 
 impl Sponsor<'_> {
-    /// The caller has [checked](Applicant::check_presence) the applicant. `unix_s` is for the ID of a lasting learner.
-    pub fn decide(&self, applicant: &Applicant, unix_s: u64) -> Decision {
+    /// The caller has [checked](Applicant::check_presence) the applicant.
+    pub fn decide(&self, applicant: &Applicant) -> Decision {
         let (Local { member_id, cluster_id }, name) = (self.local, &applicant.name);
         let wait = |reason: String| Decision::Say(Verdict::Wait(reason));
         let refuse = |reason: String| Decision::Say(Verdict::Refused(reason));
@@ -439,10 +439,10 @@ impl Sponsor<'_> {
             _ if applicant.has_files => Decision::Say(Verdict::PutAside),
             Some(member) => Decision::Change(Change::Vacate { id: member.id }),
             None => {
-                let peer_urls = applicant.peer_urls.clone();
-                let mut member = newcomer(self.membership, peer_urls, true, unix_s);
                 let mut ids = rejoined_ids(cluster_id, &applicant.peer_urls, applicant.stays_learner);
-                member.id = ids.find(|id| !self.membership.is_removed(*id)).unwrap_or_default();
+                let id = ids.find(|id| !self.membership.is_removed(*id)).unwrap_or_default();
+                let member =
+                    Member { id, peer_urls: applicant.peer_urls.clone(), is_learner: true, ..Member::default() };
                 Decision::Change(Change::Add { member, max_learners: Some(self.learner_limit(applicant, None)) })
             }
         }
