@@ -98,7 +98,7 @@ const ORDERS: &[(&str, &[&str])] = &[
         "program", "runner", "sandbox", "shrink", "explain", "export",
         // The director's lines contain lines of a scenario.
         "world", "report", "scenario director", "fault", "machine", "figures",
-        "check", "requests", "restored",  "quiet_cluster", "member", "grpc", "facts",
+        "check", "restored", "requests",  "quiet_cluster", "member", "grpc", "facts",
         "bucket", "network", "choices", "knobs", "workload", "timeline", "history ops", "links", "words", "notation", "disk",
         "clock", "limits", "health", "trace", "profiler", "random", "marks",
     ]),

@@ -89,18 +89,28 @@ fn episodes_find_what_real_clients_have_met() {
 fn operators_expose_careless_automation() {
     succeeds("hunt --id histories-mixed,damaged-members-suffice,foreign-caller-ignored,old-copy-forgotten --starts 1");
     let Some(sim) = Sim::find() else { return };
-    for (mutation, seed, failure) in [
-        ("former-log-replayed", 16, "a restore is undone"),
-        ("salvage-mixes-histories", 117, "a salvage loses without a cause"),
-        ("waiting-counts-as-dead", 182, "a read lacks an acknowledged write"),
-        ("stranger-removes", 27, "another history removes a member"),
-        ("stranger-sponsors", 63, "files are given up for another history"),
-        // The data check would stop the member, too.
-        ("reused-term-unnoticed --knob data_check_ms=0", 225, "a member has other data than its leader"),
+    for (mutation, acts, failure) in [
+        ("former-log-replayed", "4s save 3; 4s wal-dir 1,2,3; 9s restore 1,2,3 from 3", "a restore is undone"),
+        ("salvage-mixes-histories", "4s save 1; 4s restore 1,2,3 from 1; 12s salvage 1 from 1", "without a cause"),
+        ("waiting-counts-as-dead", "4s stop 3; 7s damage-log 1,2; 7s start 3; 11s recover 3", "write is lost"),
+        ("stranger-removes", "4s save 1; 4s stop 1,2; 4s force 3; 7s restore 1,2 from 1; 7s start 1,2", "a member"),
+        ("stranger-sponsors", "4s save 1; 5s restore 1,2 from 1; 9s damage-log 3", "for another history"),
+        (
+            "reused-term-unnoticed",
+            "4s image 1,2; 4s crash 1,2,3; 9s stop 3; 9s roll-back 1,2; 15s start 3",
+            "its leader",
+        ),
+        // The usual checkers of the restored history find this one.
+        ("inherited-lease-stays", "7s save 1; 7s restore 1,2,3 from 1", "expire"),
     ] {
-        let run = format!("run --episode operators --seed {seed}");
-        succeeds(&run);
-        sim.prints(&format!("{run} --mutation {mutation}"), |line| line.ends_with(failure));
+        let lines = String::from_iter(acts.split("; ").map(|act| act.replacen(' ', " operator ", 1) + "\n"));
+        // The data check would stop a member with other data, too.
+        let head = "members 3\nuntil 37s\ndefaults server\nknob auto_rejoin 1\nknob data_check_ms 0\n";
+        fs::write(sim.dir.path().join("file"), head.to_owned() + &lines).unwrap();
+        assert!(sim.run("replay file").0, "{acts}");
+        sim.prints(&format!("replay file --mutation {mutation}"), |line| {
+            line.contains(" fail: ") && line.ends_with(failure)
+        });
     }
 }
 

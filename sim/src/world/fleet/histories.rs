@@ -6,8 +6,8 @@
 //!
 //! The attribution is wrong if a member then counts on one of another history, as after a vote of a rolled-back disk.
 //! A member that has no data yet just leaves its checkers. Otherwise they end, because the premises of Raft are gone.
-//! The [ledger](super::ledger) goes on in either case. As soon as the members have no amnesia, and are idle with the same
-//! data, their history gets new checkers: those that need not have seen the boots.
+//! The [ledger](super::ledger) goes on in either case. As soon as the members have no amnesia, and are idle with the
+//! same data, their history gets new checkers: those that need not have seen the boots.
 
 use lockstep_core::member::membership::{Member, Membership};
 use lockstep_core::member::raft::{Role, Status};
@@ -33,7 +33,8 @@ use crate::world::state::naming::home;
 const WITHOUT_OPERATOR: [&str; 4] = ["progress", "healing", "times", "v2"];
 
 /// These can begin while the members run.
-const BEGIN_LATE: &str = "at-most-once applied-hash hash-kv rights stale-reads linearizability invariant-sum watches leases locks model availability";
+const BEGIN_LATE: &str = "at-most-once applied-hash hash-kv rights stale-reads linearizability \
+                          invariant-sum watches leases locks model availability";
 
 impl Scene<'_> {
     /// A process has booted.
@@ -68,7 +69,8 @@ impl Scene<'_> {
         is_begun.is_none().then(|| self.end_checkers(history))
     }
 
-    /// Gives new checkers to the cluster of this leader, if it has none. `is_asked` tells whether a client waits at a machine.
+    /// Gives new checkers to the cluster of this leader, if it has none. `is_asked` tells whether a client waits at a
+    /// machine.
     pub(super) fn resume_checkers(&mut self, at: u64, is_asked: impl Fn(u64) -> bool) -> Option<()> {
         let leader =
             self.running(at).filter(|it| it.status().role == Role::Leader && self.site.history_of(at).is_none())?;

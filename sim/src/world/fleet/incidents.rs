@@ -20,7 +20,8 @@ const PRELUDES: &[&str] = &[
     "3000 wipe A|A|B; 6000 -",
     // It has grown from one member, as with kubeadm.
     "0 stop Z; 0 flags A name A; 7500 add B; 7000 add C; 3000 -",
-    "7000 replica|standby R; 2000 -",
+    "7000 standby N; 1000 -",
+    "7000 replica R; 2000 -",
     "7000 replica R; 1000 replica|- S; 2000 -",
 ];
 
@@ -30,25 +31,22 @@ const WIPE: &str = "0 wipe X";
 const RESTORE: &str = "0 restore X from A";
 const UNMOUNT: &str = "0 unmount X; 1000..9000 mount X; 0..3000 -|-|damage-log|damage-store X";
 const ROLL_BACK: &str = "0 roll-back X";
-const DAMAGE: &str = "0 damage-log|damage-store X";
+const DAMAGE: &str = "3000 damage-log|damage-log|damage-store X";
 const FORCE: &str = "0 force X; 1500..9000 unforce|- X; 6000..12000 -|crash X";
 /// The strict checks may refuse the first attempt.
 const REPLACE: &str = "0 stop X; 2000 wipe X; 0..4000 add|add|add|replica X; 7000 add X";
-const RECOVER: &str = "1500..4000 recover X";
+const RECOVER: &str = "4000..7000 recover X";
 
 /// The kinds of incident: the fates of machines, and what the operator may try soon afterwards at any machine.
 const KINDS: &[(&[&str], &[&str])] = &[
-    (
-        &[RESTORE, RESTORE, "0 restore X from B", "0 wal-dir X; 0..2000 restore X from A", STOP, NOTHING],
-        &[NOTHING, DAMAGE],
-    ),
+    (&[RESTORE, RESTORE, "0 restore X from B", "0 wal-dir X; 0..2000 restore X from A", STOP, DAMAGE], &[NOTHING]),
     (&[RESTORE, RESTORE, WIPE], &[NOTHING, "0..1500 isolate X; 3000 connect X", "5000..9000 salvage X from A|B"]),
-    (&[ROLL_BACK, ROLL_BACK, STOP, NOTHING], &[NOTHING, "500..2500 crash|stop X; 5000 start X"]),
-    (&[UNMOUNT, UNMOUNT, WIPE, "0 flags X name X; 0..3000 wipe|unmount X; 7000 mount X"], &[NOTHING, RECOVER]),
+    (&[ROLL_BACK, ROLL_BACK, STOP], &[NOTHING, "500..2500 crash|stop X; 5000 start X"]),
+    (&[UNMOUNT, "0 flags X name X; 0..3000 wipe|unmount X; 7000 mount X"], &[NOTHING, RECOVER]),
     (&[FORCE, "0 isolate X; 0..2000 force X; 2000..5000 unforce|- X; 0 connect X", STOP, NOTHING], &[NOTHING]),
     (&[FORCE, REPLACE, REPLACE], &[NOTHING, "14000 crash X"]),
-    (&[DAMAGE, DAMAGE, STOP, NOTHING], &[RECOVER, RECOVER, "0 salvage X from A|B; 0 restore A,Z from X"]),
-    (&["0 shrink-disk X; 0 damage-log X", "0 damage-values X", NOTHING], &[NOTHING, "2000..4000 retain A|A|A,B"]),
+    (&[DAMAGE, DAMAGE, "0 stop X; 3000 start X"], &[RECOVER, RECOVER, "0 salvage X from A|B; 0 restore A,Z from X"]),
+    (&["0 shrink-disk X; 0 damage-log X", "0 damage-values X"], &[NOTHING, "2000..4000 retain A|A|A,B"]),
     (&[STOP, WIPE, NOTHING], &["1500..4000 recover R|R|X", "0 promote R; 6000 retain R"]),
     (
         &["0 clone X from A; 3000..6000 stop X", "0 crash X", NOTHING, NOTHING],
@@ -57,7 +55,7 @@ const KINDS: &[(&[&str], &[&str])] = &[
 ];
 
 /// So many incidents in a thousand spare all machines but one.
-const SOLE_VICTIM_PERMILLE: u64 = 250;
+const SOLE_VICTIM_PERMILLE: u64 = 350;
 /// So many fates in a thousand are those of any kind.
 const STRAY_PERMILLE: u64 = 100;
 
@@ -81,7 +79,7 @@ pub(in crate::world) fn draw(seed: u64, knobs: &mut Knobs) -> Vec<Event> {
     let mut victims = Vec::from_iter(machines.iter().map(u64::to_string));
     victims.extend(["R", "S"].into_iter().filter(|replica| prelude.contains(replica)).map(str::to_owned));
     let mut kind = random.pick(KINDS);
-    for _ in 0..*random.pick(&[1, 1, 2, 2, 3]) {
+    for _ in 0..*random.pick(&[1, 1, 1, 2, 2, 3]) {
         let begins_ms = steps.iter().map(|(at_us, _)| at_us / 1_000).max().unwrap_or(0);
         steps.extend(incident(begins_ms, &victims, kind, random));
         // Operators repeat themselves.
@@ -133,21 +131,22 @@ fn incident(
     (fates, aftermaths): &(&[&str], &[&str]),
     random: &mut Random,
 ) -> Vec<(u64, String)> {
-    let count = *random.pick(&[1, 2, 2, 3]);
+    let count = *random.pick(&[1, 2, 3, 3]);
     let fates = Vec::from_iter((0..count).map(|_| {
         let among = if random.permille(STRAY_PERMILLE) { random.pick(KINDS).0 } else { fates };
         *random.pick(among)
     }));
     let (strikes_ms, spread_ms) = (begins_ms + random.between(1_000, 5_000), *random.pick(&[0, 0, 2_000, 5_000]));
-    let mut plots = vec![format!("{begins_ms} save|save|save|- A; 0..500 save B; 1 crash|-|-|- A,Z")];
+    let mut plots = vec![format!("{begins_ms} save|save|save|- A; 0..500 save B; 1 crash|-|-|-|-|-|- A,Z")];
     let sole_victim = random.permille(SOLE_VICTIM_PERMILLE).then(|| random.pick(machines));
-    let image_ms = *random.pick(&[0, 0, 0, 1_000]);
+    let (lag_odds, image_ms) = (*random.pick(&[6, 30]), *random.pick(&[0, 0, 0, 1_000]));
     for machine in machines {
         let fate = if sole_victim.is_none_or(|victim| victim == machine) { *random.pick(&fates) } else { NOTHING };
         let lag_ms = random.between(begins_ms, strikes_ms);
         let at_ms = strikes_ms + random.between(0, spread_ms);
-        let mut own = vec![format!("{begins_ms}..{} image X", begins_ms + image_ms), format!("{at_ms} -; {fate}")];
-        match random.below(8) {
+        let mut own =
+            vec![format!("{begins_ms}..{} image X; 1 crash|- X", begins_ms + image_ms), format!("{at_ms} -; {fate}")];
+        match random.below(lag_odds) {
             0 => own.push(format!("{lag_ms} stop X; {}..{} start X", at_ms - lag_ms, at_ms - lag_ms + 3_000)),
             1 => own.push(format!("{lag_ms} isolate X; {}..{} connect X", at_ms - lag_ms, at_ms - lag_ms + 3_000)),
             2 => own.push(format!("{lag_ms} crash X")),
