@@ -42,7 +42,6 @@ impl Jury {
     }
 
     /// This and the next two show only what concerns Raft. There must be one cluster, within the fault model.
-
     pub fn see_boot(&mut self, booted: &SimMember) {
         let Some(view) = booted.view() else { return };
         let (log, hard_state) =

@@ -30,7 +30,6 @@ const SHARE: u64 = 40;
 const NAMED: usize = 6;
 
 /// Explains why there is no valid order. `failed` contains the groups of keys whose operations cannot be ordered.
-
 pub(super) fn explain(records: &[Record], aside: &Aside, failed: &[Vec<&str>], budget: u64) -> Objection {
     let mut why = Why {
         records,
