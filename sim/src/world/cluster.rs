@@ -46,7 +46,6 @@ impl Simulation {
                 return None;
             }
         };
-
         self.site.cluster.open.push(Open { id, change, index: None });
         self.site.cluster.asked.insert((by, id), change);
         Some(id)

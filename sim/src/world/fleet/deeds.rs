@@ -276,7 +276,6 @@ impl Scene<'_> {
         }
         let host = self.host(at);
         (host.process, host.steady_since) = (Process { jobs: Jobs::new(now, &status), ..Process::default() }, now);
-
         let (former, answered) = (self.hosts[&at].volume.truth.past.clone(), forces.then(|| self.writes_of_peers(at)));
         self.judge(at, |ledger, truth| ledger.boots(truth, local.member_id, forces));
         self.attribute(at, forces);

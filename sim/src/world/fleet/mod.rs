@@ -23,9 +23,7 @@
 //! A clone that runs is not simulated. Of the previous release, only its announcement is.
 
 mod acts;
-
 mod changes;
-
 pub(super) mod deeds;
 mod force;
 mod histories;
@@ -36,7 +34,6 @@ mod ledger;
 mod local_clients;
 mod origin;
 mod outcome;
-
 mod rescue;
 mod volumes;
 
@@ -47,8 +44,7 @@ use lockstep_core::member::membership::Member;
 use lockstep_core::ports::clock::Instant;
 
 use self::host::Host;
-use self::ledger::Truth;
-use self::ledger::{Ledger, Saved};
+use self::ledger::{Ledger, Saved, Truth};
 use self::origin::HistoryOrigin;
 use super::Simulation;
 use super::site::Site;
@@ -59,7 +55,6 @@ pub(super) struct Fleet {
     ledger: Ledger,
     /// Of each of the site's histories.
     origins: Vec<HistoryOrigin>,
-
     operator: Operator,
 }
 
