@@ -13,7 +13,7 @@ use crate::scenario::{Event, What, parse_fault};
 use crate::words::print_members;
 use crate::world::plot;
 
-/// How the cluster has come about. `Z` stands for all initial machines but `A`, and `B` and `C` for the first two.
+/// How the cluster has come about. `Z` stands for all initial machines but `A`, and `B` and `C` for two of those.
 const PRELUDES: &[&str] = &[
     "3000..6000 -",
     "3000..6000 -",
