@@ -24,10 +24,15 @@ impl Scene<'_> {
         let (by, leader) = running.find(|(_, it)| it.status().role == Role::Leader).ok_or("nobody leads")?;
         let named = leader.membership().members().map(home).chain([at]).collect();
         let member = newcomer(leader.membership(), vec![peer_url(at)], verb != Verb::Add, self.now.0 / 1_000);
+        let is_listed = self.running(at).is_some_and(|it| leader.membership().member(it.local.member_id).is_some());
         let is_replica = verb == Verb::Replica;
         let replicas = replica::ids(leader.membership()).len() + usize::from(is_replica);
         let max_learners = Some(replica::limit_with(leader.membership(), DEFAULT_MAX_LEARNERS, replicas));
         self.site.propose(by, &Change::Add { member, max_learners }, is_replica).map_err(|it| it.to_string())?;
+        // The cluster will refuse the URL of a member, so the process keeps its flags.
+        if is_listed {
+            return Ok(());
+        }
         self.judge(by, |ledger, truth| match ledger.lineage(&truth.past) {
             Some(lineage) if verb == Verb::Standby => _ = lineage.standbys.insert(at),
             _ => ledger.is_reconfigured(truth),
