@@ -14,7 +14,7 @@
 
 use std::collections::BTreeSet;
 
-use super::model::Aside;
+use super::model::ForeignRevisions;
 use super::model::{Case, Problem, What, Whole};
 use super::search::{Verdict, search};
 use super::{Hold, Record, Versions, cases, is_read};
@@ -30,10 +30,10 @@ const SHARE: u64 = 40;
 const NAMED: usize = 6;
 
 /// Explains why there is no valid order. `failed` contains the groups of keys whose operations cannot be ordered.
-pub(super) fn explain(records: &[Record], aside: &Aside, failed: &[Vec<&str>], budget: u64) -> Objection {
+pub(super) fn explain(records: &[Record], foreign: &ForeignRevisions, failed: &[Vec<&str>], budget: u64) -> Objection {
     let mut why = Why {
         records,
-        aside,
+        foreign,
         keys: &failed[0],
         versions: Versions::All,
         lean: false,
@@ -112,7 +112,7 @@ pub(super) fn names(records: &[Record], which: &[usize]) -> String {
 
 struct Why<'a> {
     records: &'a [Record],
-    aside: &'a Aside,
+    foreign: &'a ForeignRevisions,
     keys: &'a [&'a str],
     versions: Versions,
     /// Whether searches leave out the unanswered writes that no operation can have read: see [`Problem::lean`].
@@ -144,7 +144,7 @@ impl<'a> Why<'a> {
         }
         let may = self.each.min(self.left);
         let mut budget = may;
-        let whole = Whole::new(cases, self.aside);
+        let whole = Whole::new(cases, self.foreign);
         let problem = if self.lean { Problem::lean(&whole, self.keys) } else { Problem::new(&whole, self.keys) };
         let verdict = search(&problem, &mut budget);
         self.left = self.left.saturating_sub(may - budget + problem.steps.len() as u64);

@@ -40,7 +40,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use self::model::Aside;
+use self::model::ForeignRevisions;
 use super::{Checker, Objection, Seen, writes};
 use crate::history::{Operation, Outcome};
 use crate::{ops, restored};
@@ -64,7 +64,7 @@ pub struct Linearizability {
     values: BTreeMap<String, BTreeMap<String, Known>>,
     /// Revisions that changed only keys that other checkers judge: the keys of leases and locks, and the keys of a
     /// restored snapshot.
-    aside: Aside,
+    foreign: ForeignRevisions,
     /// The keys that each other revision has changed.
     made: Vec<(i64, Vec<Bytes>)>,
     /// The keys that operations on leases, locks and users have put ([`writes::of_session`]).
@@ -117,7 +117,7 @@ impl Linearizability {
             highest: (FIRST_REVISION, None),
             revisions: BTreeMap::new(),
             values: BTreeMap::new(),
-            aside: Aside::default(),
+            foreign: ForeignRevisions::default(),
 
             made: Vec::new(),
             session_keys: BTreeSet::new(),
@@ -260,7 +260,7 @@ impl Linearizability {
         let is_session = |key: &str| self.session_keys.contains(key);
         for (revision, keys) in &self.made {
             if keys.iter().all(|key| str::from_utf8(key).is_ok_and(is_session)) {
-                self.aside.revisions.insert(*revision);
+                self.foreign.revisions.insert(*revision);
             }
         }
         for record in &mut self.records {
@@ -274,7 +274,7 @@ impl Linearizability {
 
     fn judge(&self) -> Result<(), Objection> {
         let holds = vec![Hold::AsTold; self.records.len()];
-        let whole = Whole::new(cases(&self.records, &holds, Versions::All), &self.aside);
+        let whole = Whole::new(cases(&self.records, &holds, Versions::All), &self.foreign);
         self.revisions_have_writers(&whole.cases)?;
         // These operations determine which keys are judged together. Refused writes are among them, so that the
         // objection can name a refused write that did take effect.
@@ -292,7 +292,7 @@ impl Linearizability {
             }
         }
         if !failed.is_empty() {
-            return Err(explain::explain(&self.records, &self.aside, &failed, self.budget));
+            return Err(explain::explain(&self.records, &self.foreign, &failed, self.budget));
         }
         let Some((keys, problem)) = undecided.first() else { return Ok(()) };
         let open = problem.steps.iter().filter(|step| step.answered.is_none()).count();
@@ -315,8 +315,8 @@ impl Linearizability {
             .map(|case| self.records[case.record].floor.0)
             .collect();
         floors.sort_unstable();
-        let untold = (self.aside.inherited.max(FIRST_REVISION) + 1..=self.highest.0)
-            .filter(|revision| !self.revisions.contains_key(revision) && !self.aside.revisions.contains(revision));
+        let untold = (self.foreign.inherited.max(FIRST_REVISION) + 1..=self.highest.0)
+            .filter(|revision| !self.revisions.contains_key(revision) && !self.foreign.revisions.contains(revision));
         for (nth, revision) in untold.enumerate() {
             if floors.get(nth).is_none_or(|floor| *floor >= revision) {
                 let told = cases.iter().filter(|case| case.footprint.revision >= revision);
@@ -347,7 +347,7 @@ impl Checker for Linearizability {
             Seen::Answered { number, outcome, .. } => self.answer(now_us, *number, outcome),
             Seen::Inherits(contents) => {
                 self.session_keys.extend(contents.rows.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()));
-                self.aside.inherited = contents.revision;
+                self.foreign.inherited = contents.revision;
                 Ok(())
             }
             Seen::Made { revision, events } => {
@@ -356,7 +356,7 @@ impl Checker for Linearizability {
                     ops::KEYS.iter().chain(&unasked).any(|prefix| key.starts_with(prefix.as_bytes()))
                 };
                 if !events.is_empty() && events.iter().all(|kv| is_session(&kv.key)) {
-                    self.aside.revisions.insert(*revision);
+                    self.foreign.revisions.insert(*revision);
                 } else if !events.is_empty() {
                     self.made.push((*revision, events.iter().map(|kv| Bytes::copy_from_slice(&kv.key)).collect()));
                 }

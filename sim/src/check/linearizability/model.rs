@@ -176,7 +176,7 @@ pub(super) struct Whole<'a> {
 }
 
 impl<'a> Whole<'a> {
-    pub(super) fn new(cases: Vec<Case<'a>>, aside: &Aside) -> Whole<'a> {
+    pub(super) fn new(cases: Vec<Case<'a>>, foreign: &ForeignRevisions) -> Whole<'a> {
         let (mut by_key, mut ranges, mut unranked) = (BTreeMap::<_, Vec<_>>::new(), Vec::new(), Vec::new());
         for (nth, Case { footprint, .. }) in cases.iter().enumerate() {
             footprint.keys().for_each(|key| by_key.entry(key).or_default().push(nth));
@@ -185,7 +185,7 @@ impl<'a> Whole<'a> {
         }
         let floors = floors(&cases);
         unranked.sort_by_key(|nth| floors[*nth]);
-        Whole { floors, taken: taken(&cases, aside), cases, by_key, ranges, unranked }
+        Whole { floors, taken: taken(&cases, foreign), cases, by_key, ranges, unranked }
     }
 
     fn touching(&self, keys: &[&str]) -> BTreeSet<usize> {
@@ -414,17 +414,17 @@ pub(super) const FIRST_REVISION: i64 = 1;
 
 /// The revisions whose writes are not among the operations.
 #[derive(Debug, Default)]
-pub(super) struct Aside {
+pub(super) struct ForeignRevisions {
     /// All up to this one are those of a former history, or skipped.
     pub inherited: i64,
     pub revisions: BTreeSet<i64>,
 }
 
-fn taken(cases: &[Case<'_>], aside: &Aside) -> Vec<(i64, i64)> {
+fn taken(cases: &[Case<'_>], foreign: &ForeignRevisions) -> Vec<(i64, i64)> {
     let writes = cases.iter().filter(|case| !case.footprint.wrote.is_empty()).map(|case| case.footprint.revision);
-    let told = BTreeSet::from_iter(writes.chain(aside.revisions.iter().copied()).chain([aside.inherited]));
-    let told = Vec::from_iter(told.range(aside.inherited.max(1)..).copied());
-    let first = |revision: i64| if revision == aside.inherited { FIRST_REVISION } else { revision };
+    let told = BTreeSet::from_iter(writes.chain(foreign.revisions.iter().copied()).chain([foreign.inherited]));
+    let told = Vec::from_iter(told.range(foreign.inherited.max(1)..).copied());
+    let first = |revision: i64| if revision == foreign.inherited { FIRST_REVISION } else { revision };
     told.chunk_by(|last, next| last + 1 == *next).map(|run| (first(run[0]), run[run.len() - 1])).collect()
 }
 

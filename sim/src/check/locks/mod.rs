@@ -45,7 +45,7 @@ pub(crate) struct Locks {
     /// The create revision of its key, as each open operation names it.
     named: BTreeMap<u64, i64>,
     calls: Calls,
-    observers: observers::Observers,
+    observers: observers::ElectionObservers,
     last: i64,
     /// Whether revisions were compacted before the checker saw them. If so, nothing can be judged any more.
     is_blind: bool,

@@ -16,7 +16,7 @@ const LAG: (u64, u64) = (100, 8_000_000);
 
 /// By the number of the operation.
 #[derive(Debug, Default)]
-pub(super) struct Observers(BTreeMap<u64, Observer>);
+pub(super) struct ElectionObservers(BTreeMap<u64, Observer>);
 
 #[derive(Debug, Default)]
 struct Observer {
@@ -28,7 +28,7 @@ struct Observer {
     lag: Option<(u64, u64)>,
 }
 
-impl Observers {
+impl ElectionObservers {
     /// `last` is the newest revision that `rooms` know.
     pub(super) fn see(
         &mut self,
